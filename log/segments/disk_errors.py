@@ -2,6 +2,8 @@
 
 import errno
 
+from quorumlog.errors import DiskFull
+
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
@@ -14,6 +16,15 @@ def is_full(error: OSError) -> bool:
 def lacks_descriptor(error: OSError) -> bool:
     """Whether nothing was done, because the process or the machine has too many open files."""
     return error.errno in _NO_DESCRIPTOR
+
+
+def lacks_space(error: BaseException | None) -> bool:
+    """Whether ``error`` or its cause is a full disk. ``DiskFull`` alone can also mean that file
+    descriptors are missing."""
+    if isinstance(error, OSError):
+        return error.errno in _NO_SPACE
+    cause = None if error is None else error.__cause__
+    return lacks_space(cause) if isinstance(cause, OSError) else isinstance(error, DiskFull)
 
 
 def shortage_of(error: OSError) -> str:

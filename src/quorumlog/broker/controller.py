@@ -74,6 +74,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.log import LogConfig
+from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.ports import Clock, Executor, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
@@ -633,6 +634,18 @@ class Controller:
             if all(replica.serving or not replica.takes_part for replica in opened):
                 return
             await asyncio.sleep(_SERVING_POLL_S)
+
+    def waits_for_space(self, group: RaftGroupId) -> bool:
+        """Whether a full disk keeps this node from opening ``group`` or its key index, or from
+        beginning to lead it."""
+        replica = self._host.replicas.get(group)
+        if replica is None:
+            return self._local_replicas.lacks_space(group)
+        if not replica.takes_part:  # it has given up unwritten batches, and is being opened again
+            return replica.persister.full_in_a_row > 0
+        if not replica.serving:
+            return lacks_space(replica.persister.full)
+        return self._key_indexes.lacks_space(group)
 
     async def do_due_work(self) -> bool:
         """Make one turn of everything that deletes, compacts or uploads, without waiting for its

@@ -238,10 +238,14 @@ def _check_is_for_a_node(disk: Disk, path: str) -> None:
         ) from error
 
 
+def disk_full(path: str) -> DiskFull:
+    return DiskFull(f"the disk of {path} is full: free some space, then try again")
+
+
 def unusable(path: str, error: OSError) -> UnusableDirectory | DiskFull:
     """Convert an ``OSError`` of the data directory."""
     if error.errno == errno.ENOSPC:
-        return DiskFull(f"the disk of {path} is full: free some space, then try again")
+        return disk_full(path)
     reason = "it is not a directory" if isinstance(error, _NO_DIRECTORY) else error.strerror
     return UnusableDirectory(
         f"{path} cannot be used ({reason}): {_USE_ANOTHER}, or give this user write permission"

@@ -258,3 +258,57 @@ async def test_a_short_program_does_not_leave_the_reserve_to_other_programs():
         async with node_and_client(disk, RETRIES_S) as (_, client):
             await client.delete_before("t", 0, offset)
         assert reserve_bytes(disk) > 0
+
+
+async def append_event(client):
+    await client.event_store("e").append("s", NewEvent({}, "placed"))
+
+
+async def produce_record(client):
+    await client.create_topic("t", exist_ok=True)
+    async with client.producer("t", delivery_timeout_s=5) as producer:
+        await producer.send(b"value")
+
+
+async def put_key(client):
+    await client.table("k").put("key", b"value")
+
+
+@pytest.mark.parametrize(
+    ("free_kib", "write"),
+    [
+        *((free_kib, append_event) for free_kib in (0, 16, 24, 40, 64, 200)),
+        (40, produce_record),
+        (40, put_key),
+    ],
+)
+@simulated
+async def test_a_new_directory_names_a_full_disk_and_works_when_there_is_space(free_kib, write):
+    disk = SimDisk(random.Random(1), 16 * MIB)
+    fill(disk, except_bytes=free_kib * 1024)
+    with pytest.raises(DiskFull):
+        # The time suffices for a replica to give up its first batch, and to be opened again.
+        async with node_and_client(disk, timeout_s=5) as (_, client):
+            await write(client)
+    disk.remove("/others")
+    async with node_and_client(disk) as (_, client):
+        await write(client)
+
+
+@simulated
+async def test_a_key_index_without_space_is_named_and_hides_no_records(monkeypatch, caplog):
+    def refuse(self, group):
+        raise DiskFull("the key index cannot be written")
+
+    async with node_and_client(timeout_s=RETRIES_S) as (_, client):
+        await client.create_topic("t")
+        await client.append_at("t", 0, 0, [b"old"])
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryKeyStores, "open", refuse)
+            with pytest.raises(DiskFull, match="free some space"):
+                await append_event(client)
+            assert caplog.text.count("key_index_not_opened") == 1
+            await client.alter_topic("t", config={"key_index": True})
+            await asyncio.sleep(1)
+            await client.delete_topic("t")
+        await append_event(client)

@@ -17,6 +17,7 @@ from quorumlog.broker.partition.key_pages import KeyPages
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.ports import Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -122,6 +123,8 @@ class KeyIndexReconciler:
                 this node started.
         """
         self.indexes: dict[RaftGroupId, PartitionKeyIndex] = {}
+        self._failures: dict[RaftGroupId, Exception] = {}
+        """Why the indexes that are not open have failed to open."""
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
@@ -144,6 +147,8 @@ class KeyIndexReconciler:
             for topic, partition in self._metadata.groups_of(self._node_id)
             if topic.config.key_index
         }
+        for group in self._failures.keys() - assigned:
+            del self._failures[group]
         replicas = {group: self._host.replicas.get(group) for group in assigned}
         for group, index in list(self.indexes.items()):
             # An index belongs to one replica object, so a reopened replica needs a new index.
@@ -163,6 +168,10 @@ class KeyIndexReconciler:
             return None
         return _FOLLOW_S if len(self.indexes) == len(assigned) else _OPEN_RETRY_S
 
+    def lacks_space(self, group: RaftGroupId) -> bool:
+        """Whether the index of ``group`` is not open because the disk is full."""
+        return lacks_space(self._failures.get(group))
+
     async def close(self) -> None:
         while self.indexes:
             _, index = self.indexes.popitem()
@@ -175,8 +184,11 @@ class KeyIndexReconciler:
             index = PartitionKeyIndex(replica, store, self._executor, self._reader, self._pages)
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
-            _log.warning("key_index_not_opened", group=group, error=str(error))
+            if str(self._failures.get(group)) != str(error):
+                _log.warning("key_index_not_opened", group=group, error=str(error))
+            self._failures[group] = error
             return
+        self._failures.pop(group, None)
         self.indexes[group] = index
         if self._stored is not None:
             self._stored.add(group)

@@ -42,6 +42,7 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.config import LogConfig
+from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
@@ -82,6 +83,7 @@ class _Failure:
     reason: str
     retry_at: float
     backoff: Backoff
+    lacks_space: bool
 
 
 class LocalReplicaReconciler:
@@ -176,6 +178,11 @@ class LocalReplicaReconciler:
         """The partitions that could not be opened or removed, with the reasons."""
         return {group: failure.reason for group, failure in self._failures.items()}
 
+    def lacks_space(self, group: RaftGroupId) -> bool:
+        """Whether a full disk keeps this node from opening its replica of ``group``."""
+        failure = self._failures.get(group)
+        return failure is not None and failure.lacks_space
+
     @property
     def has_removals(self) -> bool:
         """Whether partitions were deleted that are still to be closed or removed."""
@@ -249,7 +256,9 @@ class LocalReplicaReconciler:
                 _log.error("partition_damaged", group=group, error=reason)
             else:
                 _log.warning("partition_closed", group=group, error=reason)
-        self._failures[group] = _Failure(reason, now + backoff.next_s(), backoff)
+        self._failures[group] = _Failure(
+            reason, now + backoff.next_s(), backoff, lacks_space(error)
+        )
 
     def metadata_opened(self, metadata_replica: Replica) -> None:
         """Call this in the turn of the event loop in which the metadata's replica was opened."""

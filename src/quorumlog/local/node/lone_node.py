@@ -18,15 +18,17 @@ the next node *defer* the partitions, which means to leave them closed until the
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import quorumlog
 from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
+from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST, parse_level
@@ -49,12 +51,13 @@ from quorumlog.node.core import (
     open_node_bucket,
 )
 from quorumlog.node.identity import Seat
-from quorumlog.node.storage import DataDirectory, unusable
+from quorumlog.node.storage import DataDirectory, disk_full, unusable
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.releases import Level
 from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.system import ThreadExecutor
-from quorumlog.types import NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.node.metrics.node_metrics import NodeMetrics
@@ -68,6 +71,8 @@ _SCRUB_AFTER_S: Final = 60.0
 script never does."""
 _PARTITIONS_S: Final = 0.5
 """How long a start waits for its partitions to open. After that, the calls of clients wait."""
+_SPACE_CHECK_S: Final = 0.1
+_GET_METADATA: Final = "/quorumlog.v1.Admin/GetMetadata"
 _FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
 """The directory may become the first node of a cluster. Only then does it keep deleted topics."""
 
@@ -111,6 +116,7 @@ class LocalNode:
 
         Raises:
             OwnedByNode: the cluster of the directory has other nodes.
+            DiskFull: there is no space even for an election.
             QuorumlogError: as ``Node.start``.
         """
         try:
@@ -202,6 +208,8 @@ class LocalNode:
             release=quorumlog.__version__,
             is_complete=False,
         )
+        lookup = self.services.methods[_GET_METADATA]
+        lookup.handler = partial(self._look_up, lookup.handler)
         voters = Members((identity.node_id,))
         last_run = self._last_run = load_last_run(resources.disk, config.data_dir)
         last_clock = last_run.clock if last_run else None
@@ -299,7 +307,9 @@ class LocalNode:
         """Wait until the metadata lists this node, and a moment for the partitions that are not
         deferred. A client would wait for these too, but with longer pauses between its attempts."""
         controller = self.core.controller
-        await controller.wait_applied(self._is_registered)
+        while not await controller.wait_applied(self._is_registered, _SPACE_CHECK_S):
+            if controller.waits_for_space(METADATA_GROUP):
+                raise disk_full(self._config.data_dir)
         held = controller.metadata.groups_of(controller.node_id)
         wanted = [
             partition.group for _, partition in held if partition.group not in controller.deferred
@@ -307,6 +317,29 @@ class LocalNode:
         with suppress(TimeoutError):
             async with asyncio.timeout(_PARTITIONS_S):
                 await controller.open_partitions(wanted)
+
+    async def _look_up(
+        self, get_metadata: Callable[[Any, Caller], Awaitable[Any]], request: Any, caller: Caller
+    ) -> Any:
+        """Answer a client that looks for the leaders of a topic, unless the disk is too full to
+        create any partition of it. The client could not tell why it finds no leader."""
+        controller = self.core.controller
+        for name in filter(controller.metadata.has_topic, request.topics):
+            partitions = controller.metadata.topic(name).partitions
+            if all(self._cannot_create(partition.group) for partition in partitions):
+                raise disk_full(self._config.data_dir)
+        return await get_metadata(request, caller)
+
+    def _cannot_create(self, group: RaftGroupId) -> bool:
+        """Whether ``group`` waits for space, and has no records. A topic with records has to be
+        found, so that a client can delete them."""
+        if not self.core.controller.waits_for_space(group):
+            return False
+        replica = self.core.host.replicas.get(group)
+        if replica is not None:
+            return not replica.log.end_offset
+        # A replica enters this list before it saves its first term.
+        return GroupList(self._resources.disk, self._data.groups).term_bound(group) is None
 
     def _is_registered(self) -> bool:
         controller = self.core.controller
