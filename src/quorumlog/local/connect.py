@@ -8,6 +8,7 @@ needs, and does so inside its functions.
 """
 
 import gc
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +20,7 @@ from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
+from quorumlog.protocol.shared_directory import SETTINGS_NAME
 from quorumlog.runtime.system import PathArgument, require_posix
 
 if TYPE_CHECKING:
@@ -124,6 +126,10 @@ def place_at(address: Address) -> "list[str] | Connector":
         with _without_collections():
             from quorumlog.local.in_process.memory import memory_connector
         return _with_backup(memory_connector(address.name))
+    if isinstance(address, DirectoryAddress) and os.path.exists(f"{address.path}/{SETTINGS_NAME}"):
+        from quorumlog.local.ignored_settings import warn_of_ignored_settings
+
+        warn_of_ignored_settings(address.path)
     if isinstance(address, DirectoryAddress) and address.exclusive:
         with _without_collections():
             from quorumlog.local.in_process.exclusive import exclusive_connector

@@ -399,7 +399,7 @@ def load_config(
     values: dict[str, Any] = {}
     config_file = config_file or environ.get(f"{PREFIX}CONFIG")
     if config_file:
-        values.update(_read_file(config_file, known))
+        values.update(read_settings(config_file))
     for variable, text in sorted(environ.items()):
         name = variable.removeprefix(PREFIX).lower()
         if variable.startswith(PREFIX) and name in known:
@@ -418,10 +418,12 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
     return sorted(name for name in environ if name.startswith(PREFIX) and name not in known)
 
 
-def _read_file(path: str, known: Mapping[str, Any]) -> dict[str, Any]:
+def read_settings(path: str) -> dict[str, Any]:
+    """Return the settings in a TOML file, by field name. Raises ConfigError."""
     import difflib
     import tomllib
 
+    known = {field.name: field for field in fields(NodeConfig)}
     path = absolute_path("config", path)
     try:
         # Editors on Windows begin a file with a byte order mark.
