@@ -23,11 +23,19 @@ from quorumlog.log.format.batch import (
     Batch,
     BatchHeader,
     check_body,
+    decode_header,
     header_of,
 )
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.segments.cipher import SegmentCipher
-from quorumlog.log.segments.scan import Span, check_headers, fields_at, header_at, walk_headers
+from quorumlog.log.segments.scan import (
+    Span,
+    check_headers,
+    fields_at,
+    header_at,
+    skip_unchecked,
+    walk_headers,
+)
 from quorumlog.log.segments.segment_files import OpenSegment
 from quorumlog.log.segments.sparse_index import Entry
 from quorumlog.types import Buffer, Index, Offset
@@ -100,9 +108,10 @@ def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: in
     """The batch that contains ``offset``, among those from ``entry`` through ``last_index``.
 
     Raises:
-        Corrupt: it is damaged, or a header before it.
+        Corrupt: it is damaged, or cannot be found because a header before it is.
     """
-    byte_position, header, data = _walk_to(opened, entry, last_index, offset)
+    found = _skip_to(opened, entry, last_index, offset)
+    byte_position, header, data = found or _walk_to(opened, entry, last_index, offset)
     size_bytes = HEADER_SIZE + header.body_length
     data = _whole(opened, data, byte_position, size_bytes)
     opened.remember(Entry(header.next_index, byte_position + size_bytes, header.next_offset, 0, 0))
@@ -110,6 +119,31 @@ def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: in
     if cipher is not None:
         return next(_decrypted(cipher, opened.path, byte_position, data, [header]))
     return _checked(opened.path, byte_position, header, memoryview(data), 0)
+
+
+def _skip_to(
+    opened: OpenSegment, entry: Entry, last_index: int, offset: int
+) -> tuple[int, BatchHeader, bytes] | None:
+    """As :func:`_walk_to`, but check only the header that is found. None: a header is damaged.
+
+    A read by key passes dozens of small batches for each record, and checking them would take most
+    of its time.
+    """
+    byte_position = entry.byte_position
+    while True:
+        data = opened.file.read_at(byte_position, _WALK_BYTES)
+        at = skip_unchecked(data, offset)
+        byte_position += at
+        if at == 0 or at + HEADER_SIZE <= len(data):
+            break
+    try:
+        header = decode_header(data, at)
+    except ProtocolError:
+        return None
+    has_offset = header.base_offset <= offset < header.next_offset
+    if has_offset and entry.index <= header.index <= last_index:
+        return byte_position, header, data[at : at + header.size_bytes]
+    return None
 
 
 def _walk_to(

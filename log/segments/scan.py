@@ -36,6 +36,8 @@ from quorumlog.ports import File, Readable
 
 _PLACE: Final = struct.Struct("<I4xIIQ8xQ28xQ4x")
 """Of a batch header: magic, body_length, record_count, index, base_offset and the shape."""
+_EXTENT: Final = struct.Struct("<I4xII16xQ")
+"""Of a batch header: magic, body_length, record_count and base_offset."""
 _ENCRYPTED_BIT: Final = ENCRYPTED << SHAPE_FLAGS_SHIFT
 _RECORDS_BITS: Final = 0xFF << SHAPE_CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << SHAPE_FLAGS_SHIFT
 """The bits in which the shape of a RECORDS batch can differ from the plain one."""
@@ -228,6 +230,22 @@ def check_headers(
             else:
                 at, index, next_offset = run.end, index + len(run.heads), end
     return Span(at, index, next_offset, others, is_plain)
+
+
+def skip_unchecked(data: bytes, offset: int) -> int:
+    """Return where the batch with ``offset`` seems to begin in ``data``, which begins with a batch.
+    If ``data`` lacks its header, this is the first batch whose header is not complete.
+
+    The skipped headers are not checked, so the caller must check the one at the result.
+    """
+    unpack, last_at = _EXTENT.unpack_from, len(data) - HEADER_SIZE
+    at = 0
+    while at <= last_at:
+        magic, length, record_count, base_offset = unpack(data, at)
+        if offset < base_offset + record_count or magic != MAGIC:
+            break
+        at += HEADER_SIZE + length
+    return at
 
 
 def _end_of_run(run: Run, index: int, before_offset: int) -> int | None:
