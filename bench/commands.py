@@ -22,6 +22,7 @@ Connecting and a first account are not measured on any side.
 
 import json
 import os
+import random
 import sqlite3
 import time
 from collections import defaultdict
@@ -252,7 +253,7 @@ class Round:
 @dataclass(frozen=True)
 class ColdRound:
     """One measurement of streams that are in no cache but the operating system's: it opens the
-    store, and loads and appends to each of ``streams`` once. All happens in one process."""
+    store, and loads and appends to each of ``streams`` once, in random order."""
 
     opener: Opener
     path: Path
@@ -267,8 +268,10 @@ class ColdRound:
                 run_commands(command, [each for n, each in numbered if n % lengths > version])
 
     def run(self) -> Cost:
+        # In the order of their last appends, each read would continue where the one before ended.
+        visits = random.sample(self.streams, len(self.streams))
         with self.opener(self.path, Work.LOAD_AND_APPEND) as command:
             run_commands(command, new_streams(1) * Work.LOAD_AND_APPEND.events)
             before = _Reading.now(0)
-            run_commands(command, self.streams)
-            return _cost([before], [_Reading.now(len(self.streams))])
+            run_commands(command, visits)
+            return _cost([before], [_Reading.now(len(visits))])
