@@ -267,6 +267,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def _oldest(self, key: bytes) -> KeyStart | None:
         return await self._run_read(partial(self._log._oldest, key))
 
+    async def _all_records(self, key: bytes) -> list[VersionedRecord[Any]]:
+        return [record async for record in self.read_key(key)]
+
     async def _tail(self, key: bytes, count: int) -> KeyTail:
         return await self._run_read(partial(self._log._tail, key, count))
 

@@ -369,6 +369,10 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def _oldest(self, key: bytes) -> KeyStart | None:
         return self._require_keyed().oldest(key)
 
+    def _all_records(self, key: bytes) -> list[VersionedRecord[Any]]:
+        """All records of ``key``, oldest first. For event stores."""
+        return list(self.read_key(key))
+
     def _tail(self, key: bytes, count: int) -> KeyTail:
         """The newest ``count`` records of ``key``, oldest first. For event stores."""
         newest_first = self._require_keyed().read(key, MAX_VERSION, reverse=True, page=count)

@@ -163,7 +163,7 @@ class AsyncEventStore:
 
     async def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
-        records = [record async for record in self._log.read_key(stream_key(stream))]
+        records = await self._log._all_records(stream_key(stream))
         events = await self._events_of(list(filter(is_event, records)))
         return LoadedStream(stream, events, _newest=records[-1] if records else None)
 

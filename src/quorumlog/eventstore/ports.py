@@ -96,6 +96,10 @@ class EventLog(Protocol):
         """As ``append_keyed``, with ``conditions`` that are valid already."""
         ...
 
+    def _all_records(self, key: bytes) -> list[VersionedRecord]:
+        """Return what ``read_key`` would, without the cost of an iterator."""
+        ...
+
     def _oldest(self, key: bytes) -> KeyStart | None:
         """Return where the records of ``key`` begin, or None if it has none."""
         ...
@@ -167,6 +171,8 @@ class AsyncEventLog(Protocol):
     async def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt: ...
+
+    async def _all_records(self, key: bytes) -> list[VersionedRecord]: ...
 
     async def _oldest(self, key: bytes) -> KeyStart | None: ...
 

@@ -320,7 +320,7 @@ class EventStore:
 
     def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
-        records = list(self._log.read_key(stream_key(stream)))
+        records = self._log._all_records(stream_key(stream))
         events = self._events_of(list(filter(is_event, records)))
         return LoadedStream(stream, events, _newest=records[-1] if records else None)
 

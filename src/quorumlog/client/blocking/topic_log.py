@@ -59,6 +59,9 @@ class TopicLog(Handle):
     ) -> Receipt:
         return self._background.run_direct(self._log._append_events(records, conditions))
 
+    def _all_records(self, key: bytes) -> list[VersionedRecord]:
+        return self._background.run_direct(self._log._all_records(key))
+
     def _oldest(self, key: bytes) -> KeyStart | None:
         return self._background.run_direct(self._log._oldest(key))
 

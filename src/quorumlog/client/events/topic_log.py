@@ -121,6 +121,19 @@ class AsyncTopicLog:
         async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
             yield record
 
+    async def _all_records(self, key: bytes) -> list[VersionedRecord]:
+        topic_id = await self._open()
+        records: list[VersionedRecord] = []
+        version: int | None = None
+        count = 0
+        while True:
+            page, version, count = await self._keyed.read(
+                self._topic, key, version, False, count, 0, topic_id
+            )
+            records += page
+            if version is None:
+                return records
+
     async def _oldest(self, key: bytes) -> KeyStart | None:
         page = await self._keyed.read(
             self._topic,
