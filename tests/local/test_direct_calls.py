@@ -1,19 +1,16 @@
 """Calls that the calling thread makes itself, and what can happen to that thread meanwhile."""
 
 import asyncio
-import gc
 import os
 import select
 import signal
 import socket
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from itertools import count
-from traceback import walk_stack
 from uuid import uuid4
 
 import pytest
@@ -38,6 +35,7 @@ from quorumlog.protocol.shared_directory import signature
 from quorumlog.runtime.background_loop import BackgroundLoop, _Call
 from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.runtime.system import SystemDisk
+from support.direct_calls import counted, interrupted_at, once
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
 
@@ -73,29 +71,6 @@ def connect_directly(client):
         return connection is not None and connection.is_idle and not client._background._abandoned
 
     wait_for("a connection for direct calls", is_ready)
-
-
-def counted(monkeypatch, kind, name):
-    """Return a list that gets the arguments of each call of a method."""
-    made, method = [], getattr(kind, name)
-
-    def counting(*arguments):
-        made.append(arguments)
-        return method(*arguments)
-
-    monkeypatch.setattr(kind, name, counting)
-    return made
-
-
-def once(monkeypatch, kind, name, replacement):
-    """Call ``replacement`` instead of the next call of a method."""
-    method = getattr(kind, name)
-
-    def replaced(*arguments):
-        monkeypatch.setattr(kind, name, method)
-        return replacement(*arguments)
-
-    monkeypatch.setattr(kind, name, replaced)
 
 
 def record_with_id(key):
@@ -209,28 +184,6 @@ def test_an_interrupted_append_is_not_stored_after_its_repetition_was_refused(
     assert not list(client.read_key("keyed", "late"))
 
 
-@contextmanager
-def interrupted_at(place):
-    """Raise KeyboardInterrupt at one of the places where Python runs signal handlers."""
-    places = count()
-
-    def profile(frame, event, argument):
-        if event not in ("call", "c_return") or frame.f_code.co_filename == __file__:
-            return
-        # Python ignores the exceptions of finalizers.
-        callers = {each.f_code.co_name for each, _ in walk_stack(frame)}
-        if not callers & {"__del__", "_remove"} and next(places) == place:
-            raise KeyboardInterrupt
-
-    gc.disable()
-    sys.setprofile(profile)
-    try:
-        yield
-    finally:
-        sys.setprofile(None)
-        gc.enable()
-
-
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("loses_connection", [False, True])
@@ -299,7 +252,7 @@ class ScriptedNode:
 @pytest.fixture
 async def node():
     node = ScriptedNode()
-    node.calls.prepare()
+    node.calls.prepare(calls.Link())
     await asyncio.sleep(0)
     with node.socket:
         yield node

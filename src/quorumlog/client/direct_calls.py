@@ -34,6 +34,7 @@ _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 class DirectCalls:
     """The connection for direct calls, which the event loop opens after a call has found none.
+    It implements ``DirectCaller`` (``local_transport.py``).
 
     Args:
         dial: returns a non-blocking socket on which the node has said that it is ready.
@@ -54,11 +55,6 @@ class DirectCalls:
         self._dialing: asyncio.Task[None] | None = None
 
     def call(self, number: int, payload: bytes, timeout_s: float) -> bytes | QuorumlogError | None:
-        """Return the response or the error of a call. None: the node has not got the request.
-
-        After None, the caller can safely send the request in the event loop. ``number`` identifies
-        the call in the frames of its request and response. One thread at a time may call this.
-        """
         connection = self._connection
         if connection is None or not connection.is_idle:
             return None
@@ -75,8 +71,8 @@ class DirectCalls:
             if not connection.is_idle:
                 connection.shut_down(socket.SHUT_RDWR)  # so that the node cancels the call
 
-    def prepare(self) -> None:
-        """In the event loop: begin to open a connection for later calls."""
+    def prepare(self, link: calls.Link) -> None:
+        """Begin to open a connection for later calls, which do not use ``link``."""
         # The `poll` of gevent works only in the thread that has created it, and eventlet has none.
         if not isinstance(getattr(select, "poll", None), BuiltinFunctionType):
             return

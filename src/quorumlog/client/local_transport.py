@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from itertools import count
-from typing import TYPE_CHECKING, Final, Generic
+from typing import Final, Generic, Protocol
 from weakref import finalize
 
 from google.protobuf.message import Message
@@ -27,13 +27,18 @@ from quorumlog.protocol.advice import advise_locally
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
-if TYPE_CHECKING:
-    from quorumlog.client.direct_calls import DirectCalls
-
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
 """New calls are refused beyond this, so that a node that hangs cannot fill the client's memory."""
 _LEAVE_S: Final = 4.0
 """How long ``close`` waits for the node to end the connection."""
+
+
+class _Response(Protocol):
+    """What waits for the outcome of a unary call, usually a future."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, outcome: bytes | QuorumlogError, /) -> None: ...
 
 
 class ClientLink(Link):
@@ -49,7 +54,7 @@ class ClientLink(Link):
 
     def __init__(self) -> None:
         super().__init__()
-        self.responses: dict[int, asyncio.Future[bytes | QuorumlogError]] = {}
+        self.responses: dict[int, _Response] = {}
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the store"
         self.is_leaving = False
@@ -120,6 +125,31 @@ class ClientLink(Link):
 _Attach = Callable[[ClientLink], Awaitable[None]]
 
 
+class DirectCaller(Protocol):
+    """Makes the unary calls that begin in the thread of a blocking caller, outside of the event
+    loop. Only :meth:`call` runs in that thread."""
+
+    def call(self, number: int, payload: bytes, timeout_s: float) -> bytes | QuorumlogError | None:
+        """Return the response or the error of a call. None: the node has not got the request.
+
+        After None, the caller can safely send the request in the event loop. ``number`` identifies
+        the call in the frames of its request and response. One thread at a time may call this.
+        """
+        ...
+
+    def prepare(self, link: ClientLink) -> None:
+        """Get ready for later calls, after one has returned None. ``link`` is connected."""
+        ...
+
+    async def leave(self) -> None:
+        """Return when the node knows that no further call follows."""
+        ...
+
+    def abort(self) -> None:
+        """Make no further call."""
+        ...
+
+
 class LocalConnector(AddressedConnector):
     """A ``Connector`` and its only ``Connection``, because all addresses lead to the same node.
 
@@ -128,16 +158,14 @@ class LocalConnector(AddressedConnector):
         attach: connects a link to the node, and returns when that connection has ended. It is
             called at the first call, and at the first one after each end. It must not refer to
             the connector, or a dropped client would stay connected.
-        direct: makes the unary calls that begin outside of the event loop: a blocking client runs
-            ``unary`` in the calling thread, on a second connection, to save two switches of
-            threads. None: all calls use the link.
+        direct: None if all calls are made in the event loop.
     """
 
     def __init__(
         self,
         address: str,
         attach: _Attach,
-        direct: "DirectCalls | None" = None,
+        direct: DirectCaller | None = None,
     ) -> None:
         self.address = address
         self.has_direct_calls = direct is not None
@@ -164,8 +192,8 @@ class LocalConnector(AddressedConnector):
             # The call has failed, or was not sent. Both continue in the event loop, where no signal
             # can interrupt them.
             await enter_loop()
-            if outcome is None and self._current().transport is not None:
-                self._direct.prepare()
+            if outcome is None and (link := self._current()).transport is not None:
+                self._direct.prepare(link)
         if outcome is None:
             outcome = await self._call_on_link(call, payload, timeout_s)
         if isinstance(outcome, QuorumlogError):
@@ -177,9 +205,11 @@ class LocalConnector(AddressedConnector):
     ) -> bytes | QuorumlogError:
         link = self._current()
         loop = asyncio.get_running_loop()
-        link.send(calls.UNARY, call, payload)
+        calls.check_size(payload)
+        # Before the request, because a node in this event loop may refuse it at once.
         response: asyncio.Future[bytes | QuorumlogError] = loop.create_future()
         link.responses[call] = response
+        link.send(calls.UNARY, call, payload)
         timer = loop.call_later(timeout_s, link.expire, call)
         try:
             return await response
@@ -194,11 +224,15 @@ class LocalConnector(AddressedConnector):
     ) -> Stream[MessageT]:
         link = self._current()
         call = next(self._numbers)
+        encoded = None if request is None else request.SerializeToString()
+        if encoded is not None:
+            calls.check_size(encoded)
+        stream = _Stream(link, call, response_type)
         link.send(calls.OPEN, call, method.encode())
-        if request is not None:
-            link.send(calls.MESSAGE, call, request.SerializeToString())
+        if encoded is not None:
+            link.send(calls.MESSAGE, call, encoded)
             link.send(calls.END, call)
-        return _Stream(link, call, response_type)
+        return stream
 
     async def close(self) -> None:
         """If this was the last client of its node, the node has stopped on return."""

@@ -33,6 +33,7 @@ import asyncio
 import json
 import struct
 from collections import deque
+from collections.abc import Callable
 from copy import copy
 from typing import Final, cast
 
@@ -59,11 +60,15 @@ Frame = tuple[int, int, bytes]
 """The kind, the number of the call, and the payload."""
 
 
-def frame(kind: int, call: int = 0, payload: bytes = b"") -> bytes:
+def check_size(payload: bytes) -> None:
     if len(payload) > MAX_MESSAGE_BYTES:
         raise InvalidArgument(
             f"a message must have at most {MAX_MESSAGE_BYTES} bytes, not {len(payload)}"
         )
+
+
+def frame(kind: int, call: int = 0, payload: bytes = b"") -> bytes:
+    check_size(payload)
     return _PREFIXED_HEAD.pack(_HEAD.size + len(payload), kind, call) + payload
 
 
@@ -176,6 +181,8 @@ class Link(asyncio.Protocol):
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
         self.ended = asyncio.Event()
+        self.pass_frame: Callable[[int, int, bytes], None] | None = None
+        """Takes the frames without encoding, if the other side is in this process."""
         self._decoder = FrameDecoder()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -188,11 +195,21 @@ class Link(asyncio.Protocol):
         except ProtocolError:
             self.abort()
 
+    def frame_received(self, kind: int, call: int, payload: bytes) -> None:
+        """As ``data_received``, for a frame from the ``pass_frame`` of the other side."""
+        try:
+            self.arrived(kind, call, payload)
+        except ProtocolError:
+            self.abort()
+
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle a frame. ProtocolError ends the connection."""
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
-        if self.transport is not None and not self.transport.is_closing():
+        if self.pass_frame is not None:
+            check_size(payload)
+            self.pass_frame(kind, call, payload)
+        elif self.transport is not None and not self.transport.is_closing():
             self.transport.write(frame(kind, call, payload))
 
     def abort(self) -> None:

@@ -6,8 +6,8 @@ returned, such as a producer or a table.
 
 A change of thread takes longer than some calls do. So a *direct* call begins in the calling thread,
 and moves to the event loop only if it needs that (``calling_thread.py``). Until then, its coroutine
-must use no object of asyncio. Only the client of a shared directory makes direct calls: a signal
-handler can interrupt the calling thread anywhere, which a node in this process would not survive.
+must use no object of asyncio. The clients of ``file:`` and ``memory:`` make direct calls. Their
+node stays in its own thread or process, because a signal handler can interrupt the caller anywhere.
 """
 
 import asyncio

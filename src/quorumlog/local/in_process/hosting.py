@@ -2,7 +2,7 @@
 
 ``memory:`` and the exclusive mode of ``file:`` both use this. They differ only in the function that
 starts their node. A client and a node exchange the same frames as over a socket, but each side
-hands its bytes directly to the event loop of the other::
+hands them to the other without encoding them::
 
     ClientLink ── _PipeEnd ──> Session ──> the services of the LocalNode
                <── _PipeEnd ──
@@ -26,7 +26,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
-from quorumlog.net.local_calls import Link
+from quorumlog.net.local_calls import FrameDecoder, Link
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
 
@@ -214,12 +214,12 @@ class _CheckedSession(Session):
         self._give_up = give_up
         self.watch = opened.watch
 
-    def data_received(self, data: bytes) -> None:
+    def arrived(self, kind: int, call: int, payload: bytes) -> None:
         if self.ended.is_set():
             return
         may_receive = self._opened.may_receive()
         if may_receive:
-            super().data_received(data)
+            super().arrived(kind, call, payload)
         if not may_receive or (self.watch is not None and self.watch.is_lost):
             self._give_up(self._opened)
 
@@ -234,32 +234,48 @@ def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEv
     """Connect ``session`` with ``link``, which belongs to ``client_loop``. Call this in the event
     loop of ``session``."""
     loop = asyncio.get_running_loop()
-    if client_loop is loop:
-        to_node = to_client = loop.call_soon
-    else:
-        to_node = loop.call_soon_threadsafe
-        to_client = client_loop.call_soon_threadsafe
-    node_end = _PipeEnd(session, link, to_client)
-    client_end = _PipeEnd(link, session, to_node)
-    session.connection_made(node_end)
-    node_end.call_other(link.connection_made, client_end)
+    node_end = _PipeEnd(session, loop, link, client_loop)
+    client_end = _PipeEnd(link, client_loop, session, loop)
+    node_end.open()
+    node_end.call_other(client_end.open)
 
 
 class _PipeEnd(asyncio.Transport):
-    """The transport of ``own``, which passes its data to ``other``.
+    """The transport of ``own``, which passes its frames to ``other``. If both have the same event
+    loop, a frame arrives before ``send`` returns."""
 
-    Args:
-        call_soon: schedules a call in the event loop of ``other``.
-    """
-
-    def __init__(self, own: Link, other: Link, call_soon: Callable[..., object]) -> None:
+    def __init__(
+        self,
+        own: Link,
+        own_loop: asyncio.AbstractEventLoop,
+        other: Link,
+        other_loop: asyncio.AbstractEventLoop,
+    ) -> None:
         super().__init__()
-        self._own, self._other = own, other
-        self._call_soon = call_soon
+        self._own = own
+        self._other = other
+        self._shares_loop = own_loop is other_loop
+        self._call_soon = (
+            own_loop.call_soon if self._shares_loop else other_loop.call_soon_threadsafe
+        )
         self._is_closing = False
 
+    def open(self) -> None:
+        self._own.pass_frame = self._pass_frame
+        self._own.connection_made(self)
+
     def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
-        self.call_other(self._other.data_received, bytes(data))
+        """Pass the frames that were encoded while they waited for the connection."""
+        for kind, call, payload in FrameDecoder().feed(bytes(data)):
+            self._pass_frame(kind, call, payload)
+
+    def _pass_frame(self, kind: int, call: int, payload: bytes) -> None:
+        if self._is_closing:
+            return
+        if self._shares_loop:
+            self._other.frame_received(kind, call, payload)
+        else:
+            self.call_other(self._other.frame_received, kind, call, payload)
 
     def get_write_buffer_size(self) -> int:
         return 0

@@ -45,9 +45,8 @@ class NodeThread(LoopThread):
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
         self._executors = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
-        # The loop keeps its own time. `shares_clock` would replace that with `time.monotonic`, for
-        # other threads to read.
-        super().__init__(shares_clock=False, name="quorumlog-node")
+        # A direct call reads the time in both threads, so they need the same clock.
+        super().__init__(shares_clock=True, name="quorumlog-node")
 
     def executors(self) -> Executors:
         """Return one node's shares of the executors. That node closes its shares, and the threads
