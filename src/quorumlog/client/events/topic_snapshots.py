@@ -10,9 +10,11 @@ removes events of a stream. ``get`` returns None if there is no such snapshot.
 
 import asyncio
 from contextlib import suppress
+from functools import cached_property
 from typing import Final
 
 from quorumlog.client.parts import ClientParts
+from quorumlog.client.transport import AddressedConnector
 from quorumlog.errors import UnknownTopic
 from quorumlog.protocol.names import SNAPSHOTS
 from quorumlog.protocol.topic_config import COMPACT
@@ -28,7 +30,8 @@ _SEGMENT_BYTES: Final = 8 * 1024 * 1024
 class AsyncTopicSnapshots:
     """The ``AsyncSnapshotStore`` (:mod:`quorumlog.eventstore.ports`) in a topic.
 
-    The topic is created for the first snapshot, and may be deleted at any time.
+    The topic is created for the first snapshot, and may be deleted at any time. A read-only
+    client reads snapshots, and stores none.
     """
 
     def __init__(self, client: ClientParts, store: str) -> None:
@@ -52,6 +55,8 @@ class AsyncTopicSnapshots:
         return None
 
     async def put(self, stream: bytes, name: str, data: bytes) -> None:
+        if self._is_read_only:
+            return
         record = RecordData(data, _key(stream, name))
         async with asyncio.timeout(_TIMEOUT_S):
             try:
@@ -69,6 +74,16 @@ class AsyncTopicSnapshots:
             async with asyncio.timeout(_TIMEOUT_S):
                 async for key in self._keyed.keys(self._topic, _key(stream, ""), None):
                     await self._append(RecordData(None, key))  # a tombstone
+
+    @cached_property
+    def _is_read_only(self) -> bool:
+        """Whether the client has ``mode=ro``, or a directory to which its user cannot write."""
+        connector = self._client._nodes._connector
+        if not isinstance(connector, AddressedConnector) or connector.store is None:
+            return False
+        from quorumlog.protocol.shared_directory import may_write
+
+        return connector.store.mode == "ro" or not may_write(connector.store.address.path)
 
     async def _append(self, record: RecordData) -> None:
         await self._keyed.append(

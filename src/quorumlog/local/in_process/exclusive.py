@@ -61,6 +61,7 @@ def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
 
     connector = LocalConnector(spelling_of(address.path), attach, HandedCalls())
     connector.node_thread = node_thread
+    connector.store = store
     return connector
 
 
