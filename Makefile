@@ -239,9 +239,9 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 ##@ Measure
 
 .PHONY: bench
-bench: setup ## Measure, and write docs/benchmarks.md: ONLY=steady, calls, compressed, transactions, soak, reading, readers, storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics or peers
+bench: setup ## Measure all figures of the README and the manual, in half an hour: ONLY=directory, peers, loads, capacity, eventstore, coordination, partitions, workers, log, calls or soak
 	@# What cannot be installed is skipped, with a message.
-	-$(if $(filter steady transactions reading peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
+	-$(if $(filter peers loads,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 .PHONY: scale

@@ -1,1 +1,1 @@
-"""What quorumlog does here, each figure beside what the bare machine does: ``make bench``."""
+"""The figures of the README and the manual: ``make bench``. ``parts`` lists what is measured."""

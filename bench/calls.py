@@ -18,11 +18,10 @@ from typing import Final
 
 from bench.counted_node import GENERATED, SIGNAL
 from bench.figures import FULL, Scale
-from bench.loads.systems import killed_at_the_end
-from bench.loads.tables import goal_line
 from bench.markdown import markdown_list, markdown_table
 from bench.peers.system import NODES
 from bench.report import Report
+from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog import AsyncClient, __version__
 
@@ -79,7 +78,6 @@ class BatchCost:
 
 
 def measure_calls(directory: Path, scale: Scale, top: int = 0) -> Report:
-    """About a minute at full scale."""
     launcher = (sys.executable, "-m", "bench.counted_node", str(directory.absolute()))
     places = [Place(free_address(), free_address(), _SETTINGS, launcher) for _ in range(NODES)]
     with killed_at_the_end(LocalCluster(directory, places=places)) as cluster:
@@ -104,9 +102,9 @@ def report_of(costs: dict[Load, BatchCost], top: int = 0) -> Report:
         calls = f"{cost.written_calls:.0f}"
         traffic = [f"{cost.traffic[what]:.2f}" for what in ("messages", "frames")]
         rows.append([load.title, calls, f"{cost.generated_calls:.0f}", *traffic])
-        is_met = round(cost.written_calls) <= load.goal_calls
+        verdict = "met" if round(cost.written_calls) <= load.goal_calls else "MISSED"
         goals.append(
-            goal_line(f"a batch {load.title}: {calls} calls", f"at most {load.goal_calls}", is_met)
+            f"{verdict}: a batch {load.title}: {calls} calls (goal: at most {load.goal_calls})"
         )
         if top:
             functions.append(f"\nA batch {load.title}:\n{_most_called(cost, top)}")

@@ -8,7 +8,7 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -53,15 +53,9 @@ class EtcdCluster:
             time.sleep(0.1)
         raise TimeoutError(f"etcd has no leader after {_START_TIMEOUT_S:.0f} s")
 
-    def kill(self, address: str) -> None:
-        """Send SIGKILL to the member at ``address``."""
-        self._servers.kill(_name(self.addresses.index(address)))
-
 
 @contextlib.contextmanager
-def etcd_cluster(
-    directory: Path, tuning: Mapping[str, object] | None = None
-) -> Iterator[EtcdCluster | None]:
+def etcd_cluster(directory: Path) -> Iterator[EtcdCluster | None]:
     """Three members with their data in ``directory``, or None where etcd is not installed."""
     program = shutil.which("etcd")
     if program is None:
@@ -80,7 +74,6 @@ def etcd_cluster(
                 "listen-peer-urls": f"http://{peer}",
                 "initial-advertise-peer-urls": f"http://{peer}",
                 "initial-cluster": everybody,
-                **(tuning or {}),
             }
             flags = [f"--{name}={value}" for name, value in arguments.items()]
             servers.start(_name(number), program, *flags)
@@ -126,13 +119,6 @@ class EtcdClient:
 
     async def unlock(self, key: bytes) -> None:
         await self._unlock(_field(1, key))
-
-    async def watch(self, key: bytes) -> Callable[[], Awaitable[object]]:
-        """Begin a watch. The result waits for its next response."""
-        call = self._channel.stream_stream("/etcdserverpb.Watch/Watch")()
-        await call.write(_field(1, _field(1, key)))
-        await call.read()
-        return call.read  # type: ignore[no-any-return]
 
     async def close(self) -> None:
         await self._channel.close()

@@ -1,156 +1,97 @@
-"""Event stores on disk and in a cluster: loading a stream, appends that compete, projections."""
+"""A large event store, in a directory and on three nodes."""
 
-import statistics
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import Final
 
 import quorumlog
-from bench.child import STREAMS_PER_APPEND, run_child
-from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_ratio, percentile
-from bench.projections import measure_projections
+from bench.figures import Scale, percentile, three_digits
+from bench.markdown import markdown_table
+from bench.report import Report, heading
+from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
-from quorumlog.log.segments.paths import KEY_INDEX_NAME
 
-_EVENTS: Final = 1_000_000
+_EVENTS: Final = 500_000
 _PER_STREAM: Final = 10
-_PER_APPEND: Final = 50
-_LOADS: Final = 2_000
+_PER_APPEND: Final = 500
+_REPLAYED_SHARE: Final = 0.4
 _WRITERS: Final = 200
-_KEYS: Final = 1_000_000
+_RUN_S: Final = 1.0
 _DATA: Final = {"customer": 123456, "amount": "99.90", "note": "x" * 100}
 
 
-def measure_eventstore(directory: Path, scale: Scale) -> list[Figure]:
+def measure_eventstore(directory: Path, scale: Scale) -> Report:
     events = scale.count(_EVENTS, _PER_APPEND * _PER_STREAM)
-    with quorumlog.open_event_store(directory / "events", fsync="never") as store:
-        _fill(store, events)
-        configured = f"{events:,} events of 170 B in streams of {_PER_STREAM}, random streams, warm"
-        embedded = _load(store, events, scale, f"one process; {configured}", "p50 < 1 ms")
+    with quorumlog.connect(directory / "events", exclusive=True) as client:
+        embedded = dict(_rows(client.event_store("events"), events, scale))
     with (
-        quorumlog.open(directory / "plain") as log,
-        quorumlog.open_event_store(directory / "single") as store,
-    ):
-        alone = _against_plain(store, log.append, scale, "one process")
-    with (
-        LocalCluster(directory / "cluster") as cluster,
+        killed_at_the_end(LocalCluster(directory / "cluster")) as cluster,
         quorumlog.Client(*cluster.servers, request_timeout_s=60) as client,
     ):
-        client.create_topic("plain")
-        with client.producer("plain") as producer:
-            on_nodes = _against_plain(client.event_store("single"), producer.send, scale, "3 nodes")
-        store = client.event_store("events")
-        _fill(store, events)
-        replicated = _load(store, events, scale, f"3 nodes; {configured}", "p50 < 1 ms")
-        competing = _appends(client.event_store("competing"), scale)
-    return [
-        alone,
-        on_nodes,
-        embedded,
-        replicated,
-        _key_index(directory / "keys", scale),
-        competing,
-        measure_projections(directory, scale),
-    ]
-
-
-def _against_plain(
-    store: EventStore, append: Callable[[bytes], object], scale: Scale, where: str
-) -> Figure:
-    numbers, value = count(), bytes(170)
-
-    def append_event() -> None:
-        store.append(f"order-{next(numbers)}", NewEvent(_DATA, "placed"), expected=quorumlog.ABSENT)
-
-    def median_s(call: Callable[[], object]) -> float:
-        times_s = []
-        for _ in range(scale.count(300)):
-            begin_s = time.perf_counter()
-            call()
-            times_s.append(time.perf_counter() - begin_s)
-        return percentile(times_s, 50)
-
-    events_s, plain_s = in_turns(
-        4 * scale.repeats, lambda: median_s(append_event), lambda: median_s(lambda: append(value))
+        replicated = dict(_rows(client.event_store("events"), events, scale))
+    table = markdown_table(
+        [f"with {events:,} events", "an exclusive directory", "three nodes"],
+        [[what, embedded[what], replicated[what]] for what in embedded],
     )
-    return Figure(
-        "Append with an expected version",
-        f"{where}, fsync always; one thread, one JSON event of 170 B to a new stream",
-        f"p50 {statistics.median(events_s) * 1000:.2f} ms",
-        f"{median_ratio(events_s, plain_s):.2f} x a plain record "
-        f"({statistics.median(plain_s) * 1000:.2f} ms)",
-        "1.15 x",
-    )
+    return Report(f"{heading(scale)}\n\n{table}")
 
 
-def _key_index(directory: Path, scale: Scale) -> Figure:
-    """The caches have a fixed size. So the second half of the keys shows what more keys cost."""
-    half = scale.count(_KEYS, STREAMS_PER_APPEND)
-    first_bytes, all_bytes = run_child("keys", directory, half)
-    disk_bytes = (directory / KEY_INDEX_NAME).stat().st_size
-    return Figure(
-        "Key index",
-        f"a fresh process appends one event to each of {2 * half:,} new streams; its peak memory",
-        f"per million keys: {(all_bytes - first_bytes) / half:.1f} MB of memory, "
-        f"{disk_bytes / (2 * half):.0f} MB on disk",
-        f"{first_bytes / 1e6:.0f} MB of memory for the first {half:,}, with the caches of log and "
-        "index",
-    )
+def _rows(store: EventStore, events: int, scale: Scale) -> Iterator[tuple[str, str]]:
+    streams, rng, numbers = events // _PER_STREAM, Random(1), count()
+    seconds, runs = _RUN_S * scale.factor, range(scale.repeats)
+    _fill(store, streams)
+
+    def load() -> None:
+        loaded = store.load(f"order-{rng.randrange(streams)}")
+        if len(loaded) != _PER_STREAM:
+            raise RuntimeError(f"a stream has {len(loaded)} events instead of {_PER_STREAM}")
+
+    def append() -> None:
+        store.append(f"new-{next(numbers)}", NewEvent(_DATA, "placed"), expected=quorumlog.ABSENT)
+
+    def replay() -> float:
+        began_s = time.perf_counter()
+        replayed = store.read_all(round((1 - _REPLAYED_SHARE) * events))
+        return sum(event.data is not None for event in replayed) / (time.perf_counter() - began_s)
+
+    def append_in_threads() -> float:
+        began_s = time.perf_counter()
+        with ThreadPoolExecutor(_WRITERS) as threads:
+            calls = threads.map(_times_s, [append] * _WRITERS, [began_s + seconds] * _WRITERS)
+            return sum(map(len, calls)) / (time.perf_counter() - began_s)
+
+    load()
+    for what, call in (
+        (f"Load a random stream of {_PER_STREAM} events", load),
+        ("Append with an expected version", append),
+    ):
+        times_s = [_times_s(call, time.perf_counter() + seconds) for _ in runs]
+        p50, p99 = (median(1000 * percentile(each, p) for each in times_s) for p in (50, 99))
+        yield f"{what}, p50; p99", f"{three_digits(p50)}; {three_digits(p99)} ms"
+    for what, rate in (
+        ("Replay with `read_all`", replay),
+        (f"Append from {_WRITERS} threads, to separate streams", append_in_threads),
+    ):
+        yield what, f"{three_digits(median(rate() for _ in runs))}/s"
 
 
-def _fill(store: EventStore, events: int) -> None:
+def _fill(store: EventStore, streams: int) -> None:
     """The events of a stream are spread over the log."""
-    streams = events // _PER_STREAM
     for _ in range(_PER_STREAM):
         for first in range(0, streams, _PER_APPEND):
             names = (f"order-{number}" for number in range(first, first + _PER_APPEND))
             store.append_batch([(name, NewEvent(_DATA, "placed")) for name in names])
 
 
-def _load(store: EventStore, events: int, scale: Scale, configured: str, goal: str) -> Figure:
-    rng, streams = Random(1), events // _PER_STREAM
-    store.load("order-0")
-    loads_s = []
-    for _ in range(scale.count(_LOADS)):
-        name = f"order-{rng.randrange(streams)}"
-        begin_s = time.perf_counter()
-        loaded = store.load(name)
-        loads_s.append(time.perf_counter() - begin_s)
-        assert len(loaded) == _PER_STREAM
-    return Figure("Load a stream of 10 events", configured, latency_percentiles(loads_s), "", goal)
-
-
-def _appends(store: EventStore, scale: Scale) -> Figure:
-    """Each thread appends to its own stream, and expects its version."""
-    each = scale.count(20)
-
-    def write(name: str) -> Iterable[float]:
-        expected: quorumlog.eventstore.Expected = quorumlog.ABSENT
-        for _ in range(each):
-            begin_s = time.perf_counter()
-            expected = store.append(name, NewEvent(_DATA, "placed"), expected=expected).version
-            yield time.perf_counter() - begin_s
-
-    store.append("first", NewEvent(_DATA, "placed"))
-    begin_s = time.perf_counter()
-    with ThreadPoolExecutor(_WRITERS) as threads:
-        names = [f"order-{number}" for number in range(_WRITERS)]
-        latencies_s = [
-            each_s
-            for of_one in threads.map(lambda name: [*write(name)], names)
-            for each_s in of_one
-        ]
-    rate = len(latencies_s) / (time.perf_counter() - begin_s)
-    return Figure(
-        f"{_WRITERS} writers, each to its own stream",
-        "3 nodes, one partition, fsync always; every append expects the version of its stream",
-        f"{rate:,.0f} events/s; p50 {statistics.median(latencies_s) * 1000:.1f}, "
-        f"p99 {percentile(latencies_s, 99) * 1000:.1f} ms",
-        "no append was refused",
-        "no lost race",
-    )
+def _times_s(call: Callable[[], None], end_s: float) -> list[float]:
+    times_s: list[float] = []
+    while (began_s := time.perf_counter()) < end_s or not times_s:
+        call()
+        times_s.append(time.perf_counter() - began_s)
+    return times_s

@@ -22,8 +22,7 @@ class Figure:
     goal: str = ""
     """What ``compared``, or ``measured`` where nothing is compared, has to be."""
     is_published: bool = True
-    """False if the comparison with the peers measures the same work, or if only developers need
-    the figure. Such a row is printed only on the terminal, for its ratio and its goal."""
+    """False if only developers need the figure. Such a row is printed only on the terminal."""
 
 
 @dataclass(frozen=True)
@@ -39,7 +38,7 @@ class Scale:
         return max(1, round(full * self.factor / multiple_of)) * multiple_of
 
 
-FULL = Scale(repeats=5, factor=1.0)
+FULL = Scale(repeats=3, factor=1.0)
 QUICK = Scale(repeats=1, factor=0.1)
 
 
@@ -72,19 +71,6 @@ def latency_percentiles(latencies_s: Sequence[float]) -> str:
     """p50, p90, p99 and p99.9 in milliseconds."""
     shown = (50, 90, 99, 99.9)
     return ", ".join(f"p{p:g} {percentile(latencies_s, p) * 1000:.2f}" for p in shown) + " ms"
-
-
-def rate(records: float, record_bytes: int) -> str:
-    """``records`` a second in words."""
-    return f"{records:,.0f} records/s, {records * record_bytes / 1e6:,.1f} MB/s"
-
-
-def ratio(measured: float, bare: float) -> str:
-    return percent(measured / bare)
-
-
-def percent(share: float) -> str:
-    return f"{100 * share:.0f} %"
 
 
 def three_digits(figure: float) -> str:

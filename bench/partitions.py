@@ -3,11 +3,13 @@
 import os
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from bench.figures import Figure, Scale
+from bench.report import Report, render
+from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import Client
 from quorumlog.client.models import PartitionInfo
@@ -16,7 +18,7 @@ from quorumlog.errors import QuorumlogError
 _PARTITIONS: Final = 1000
 _TOPIC: Final = "many"
 _SETTLED_S: Final = 5.0
-_WATCHED_S: Final = 20.0
+_WATCHED_S: Final = 5.0
 _LIMIT_S: Final = 120.0
 _POLL_S: Final = 0.2
 """A look at a thousand partitions takes a node, and this process, 10 ms each."""
@@ -30,22 +32,23 @@ class Usage:
     memory_bytes: int
 
 
-def measure_partitions(directory: Path, scale: Scale) -> list[Figure]:
-    """Idle CPU, memory, creation, failover, restart; some two minutes at full scale."""
+def measure_partitions(directory: Path, scale: Scale) -> Report:
+    """One run, whatever the number of rounds."""
     count = scale.count(_PARTITIONS)
-    with (
-        LocalCluster(directory / "cluster", environment={"QUORUMLOG_LOG_LEVEL": "warning"}) as c,
-        Client(c.nodes[0].listen) as client,
-    ):
+    cluster = LocalCluster(directory / "cluster", environment={"QUORUMLOG_LOG_LEVEL": "warning"})
+    with killed_at_the_end(cluster), Client(cluster.nodes[0].listen) as client:
         configured = f"{count:,} partitions, 3 processes, 3 replicas"
-        before = _usages(c)
-        created = _timed(lambda: _create(client, count))
-        settled = _timed(lambda: _settle(client))
-        return [
-            _creation(configured, count, created, settled),
-            *_rest(c, configured, count, before),
-            *_death(c, client, configured, count),
+        before = _usages(cluster)
+        created_s = _timed(lambda: _create(client, count))
+        _settle(client)
+        figures = [
+            Figure(
+                "Create them", f"{configured}; until each leader answers", f"{created_s:,.1f} s"
+            ),
+            *_rest(cluster, configured, count, before, scale),
+            *_death(cluster, client, configured),
         ]
+    return render(figures, replace(scale, repeats=1))
 
 
 def _create(client: Client, count: int) -> None:
@@ -61,72 +64,47 @@ def _settle(client: Client) -> None:
     _wait("the leaders at first", lambda: _known_leaders(client) == preferred)
 
 
-def _creation(configured: str, count: int, created_s: float, settled_s: float) -> Figure:
-    return Figure(
-        "Many partitions, created",
-        f"{configured}; until the leader of every one answers",
-        f"{created_s:,.1f} s",
-        f"{created_s / count * 1000:,.1f} ms a partition; each where the placement wants it "
-        f"{settled_s:,.0f} s later",
-        goal="<= 6.5 s",
-    )
-
-
-def _rest(cluster: LocalCluster, configured: str, count: int, before: list[Usage]) -> list[Figure]:
-    time.sleep(_SETTLED_S)
+def _rest(
+    cluster: LocalCluster, configured: str, count: int, before: list[Usage], scale: Scale
+) -> list[Figure]:
+    watched_s = _WATCHED_S * scale.factor
+    time.sleep(_SETTLED_S * scale.factor)
     first = _usages(cluster)
-    time.sleep(_WATCHED_S)
+    time.sleep(watched_s)
     last = _usages(cluster)
-    shares = [
-        (after.cpu_s - earlier.cpu_s) / _WATCHED_S * 100
-        for earlier, after in zip(first, last, strict=True)
-    ]
-    bytes_each = [
-        (after.memory_bytes - earlier.memory_bytes) / count
+    cpu_s = max(after.cpu_s - earlier.cpu_s for earlier, after in zip(first, last, strict=True))
+    added_bytes = max(
+        after.memory_bytes - earlier.memory_bytes
         for earlier, after in zip(before, last, strict=True)
-    ]
+    )
     return [
         Figure(
-            "Many partitions, idle",
-            f"{configured}; CPU over {_WATCHED_S:g} s",
-            f"{', '.join(f'{share:.1f}' for share in shares)} % of a core a node",
-            goal="< 5 %",
+            "CPU time while they are idle",
+            f"{configured}; of the busiest node",
+            f"{100 * cpu_s / watched_s:.1f} % of a core",
         ),
         Figure(
-            "Many partitions, memory",
+            "Memory for each",
             f"{configured}; beyond what a node takes without any",
-            f"{max(bytes_each) / 1000:,.0f} kB a partition and node",
-            goal="< 100 kB",
+            f"{added_bytes / count / 1000:,.0f} kB on each node",
         ),
     ]
 
 
-def _death(cluster: LocalCluster, client: Client, configured: str, count: int) -> list[Figure]:
+def _death(cluster: LocalCluster, client: Client, configured: str) -> list[Figure]:
     victim = cluster.nodes[2]
     nodes = client.cluster_status().nodes
     victim_id = next(node.id for node in nodes if node.address == victim.listen)
-    preferred = _preferred(client)
-    led = preferred.count(victim_id)
+    led = _preferred(client).count(victim_id)
     failed_over_s = _timed(lambda: _kill(victim, client, victim_id))
     started_s = _timed(lambda: _start(victim))
-    returned_s = _timed(
-        lambda: _wait("the leaders again", lambda: _known_leaders(client) == preferred)
-    )
     return [
         Figure(
-            "Many partitions, a node killed with -9",
-            f"{configured}, idle; it led {led}; until each of them has another leader, as a third "
-            "node tells",
+            "`kill -9` of a node",
+            f"{configured}; until its {led} idle partitions have other leaders",
             f"{failed_over_s:,.2f} s",
-            goal="<= 1 s",
         ),
-        Figure(
-            "Many partitions, the node started again",
-            f"{configured}; until it serves",
-            f"{started_s:,.1f} s",
-            f"its {led} leaders are back {returned_s:,.1f} s later, after a wait of 10 s",
-            goal="<= 11 s later",
-        ),
+        Figure("Its restart", f"{configured}; until it serves", f"{started_s:,.1f} s"),
     ]
 
 

@@ -1,31 +1,25 @@
 """The README's table of figures, which quotes docs/benchmarks.md.
 
-Publishing a part that it quotes writes it again.
+Publishing a table that it quotes writes it again.
 """
 
 import re
-from collections.abc import Iterator
 from typing import Final
 
 from bench.markdown import first_table, markdown_table, part_of
 
-QUOTED_PARTS: Final = ("peers", "steady", "reading", "directory")
+QUOTED_PARTS: Final = ("peers", "steady", "directory")
 
 _OURS: Final = "quorumlog"
-_SYSTEMS: Final = (_OURS, "Kafka", "JetStream", "etcd", "SQLite")
-_PEER_ROWS: Final = {
+_WITHOUT_FSYNC: Final = "Kafka without fsync"
+_SYSTEMS: Final = (_OURS, "Kafka", _WITHOUT_FSYNC, "JetStream", "SQLite")
+PEER_ROWS: Final = {
     "one record, p50": "Send one record and wait, p50",
     "produce one by one": "Produce 100 B, a call for each record",
     "produce 1 KiB": "Produce 1 KiB in batches",
     "leader killed": "Failover after `kill -9`",
-    "memory of three nodes": "Memory of three nodes",
-}
-_STEADY_LOADS: Final = ("2,000/s, 1 partition", "2,000/s, 100 partitions")
-_REPLAY_READERS: Final = {
-    ("`for`", "3 nodes"): _OURS,
-    ("confluent-kafka, `poll`", "Kafka"): "Kafka",
-    ("confluent-kafka, `consume`", "Kafka"): "Kafka",
-    ("nats-py", "JetStream"): "JetStream",
+    "consume one-record batches": "100 B that were sent one at a time",
+    "consume 1 KiB": "1 KiB that were sent in batches",
 }
 
 _Row = tuple[str, dict[str, str]]
@@ -38,33 +32,45 @@ def summary(page: str) -> str:
     A choice of rows could flatter quorumlog. So the text below the table names the other rows of
     the comparison that a peer wins.
     """
-    peers, steady, reading, directory = (part_of(page, part) for part in QUOTED_PARTS)
+    peers, steady, directory = (part_of(page, part) for part in QUOTED_PARTS)
     bests = {row["best figure"]: row for row in first_table(peers)}
-    one_record, one_by_one, batches, failover, memory = (
-        (title, _peer_figures(bests.get(name, {}))) for name, title in _PEER_ROWS.items()
+    one_record, one_by_one, batches, failover, *replays = (
+        (title, _peer_figures(bests.get(name, {}))) for name, title in PEER_ROWS.items()
     )
-    rows = [
-        one_record,
-        one_by_one,
-        batches,
-        *_deliveries(steady),
-        _replay(reading),
-        _command(directory),
-        failover,
-        memory,
-    ]
-    table = markdown_table(["", *_SYSTEMS], [[title, *_cells(figures)] for title, figures in rows])
-    machines = re.findall(r"([^;\n]+, \d+ CPUs)", "\n".join((peers, steady, reading, directory)))
+    light, spread = "2,000/s, 1 partition", "2,000/s, 100 partitions"
+    delivery = "to delivery, p50; p99"
+    purposes = {
+        "Produce and consume": [
+            one_record,
+            (f"To the consumer, p50 at {light}", _steady(steady, light, delivery)),
+            (f"To the consumer, p50 at {spread}", _steady(steady, spread, delivery)),
+            one_by_one,
+            batches,
+            failover,
+            ("Memory of three nodes", _steady(steady, light, "memory of nodes")),
+        ],
+        "Replay": replays,
+        "Embedded event store": [
+            ("Load and append, exclusive directory", _command(directory, "exclusive")),
+            ("Load and append, shared directory", _command(directory, "1 process")),
+        ],
+    }
+    rows = []
+    for purpose, its_rows in purposes.items():
+        rows.append([f"**{purpose}**", *[""] * len(_SYSTEMS)])
+        rows += [[title, *_cells(figures)] for title, figures in its_rows if any(figures.values())]
+    machines = re.findall(r"([^;\n]+, \d+ CPUs)", "\n".join((peers, steady, directory)))
     text = (
         "Three nodes and the clients share one machine "
         f"({' or '.join(sorted({machine.strip() for machine in machines}))}). "
-        f"Clients run in Python unless noted, and the best figure is bold.\n\n{table}"
+        "Clients run in Python unless noted. The best figure with fsync is bold.\n\n"
+        f"{markdown_table(['', *_SYSTEMS], rows)}"
     )
     leads = [
         f"*{name}* ({system})"
         for name, row in bests.items()
         for system in _SYSTEMS
-        if name not in _PEER_ROWS and "**" in row.get(system, "") and "**" not in row.get(_OURS, "")
+        if name not in PEER_ROWS and "**" in row.get(system, "") and "**" not in row.get(_OURS, "")
     ]
     return f"{text}\nA peer also leads in {', '.join(leads)}.\n" if leads else text
 
@@ -75,38 +81,38 @@ def _peer_figures(row: dict[str, str]) -> dict[str, str]:
     return {system: re.sub(r";.*\)", ")", cell) for system, cell in cells.items()}
 
 
-def _deliveries(steady: str) -> Iterator[_Row]:
-    for load in _STEADY_LOADS:
-        figures = {
-            row["system"]: re.sub(r"; [\d,.]+", "", row["to delivery, p50; p99"]) or "failed"
-            for row in first_table(steady)
-            if row["load"] == load
-        }
-        yield f"Producer to consumer, p50 at {load}", figures
-
-
-def _replay(reading: str) -> _Row:
-    figures = {
-        _REPLAY_READERS[row["reader"], row["at"]]: row["one-record batches"]
-        for row in first_table(reading)
-        if row["partitions"] == "1" and (row["reader"], row["at"]) in _REPLAY_READERS
+def _steady(steady: str, load: str, column: str) -> dict[str, str]:
+    """``4.24; 8.72 ms`` becomes ``4.24 ms``."""
+    return {
+        row["system"]: re.sub(r"; [\d,.]+", "", row[column]) or "failed"
+        for row in first_table(steady)
+        if row["load"] == load and column in row
     }
-    return "Replay in a loop, records sent one at a time", figures
 
 
-def _command(directory: str) -> _Row:
-    """The first such row measures one process."""
-    row = next(row for row in first_table(directory) if row["what"] == "`execute` of an aggregate")
-    ours, theirs = row["measured"], row["compared"].partition("SQLite (")[2]
-    figures = {_OURS: ours.partition(";")[0], "SQLite": theirs.partition(";")[0]}
-    return "Event store in a directory, one command at a time", figures
+def _command(directory: str, situation: str) -> dict[str, str]:
+    """The first such row."""
+    for row in first_table(directory):
+        if row["what"].startswith("Load a stream") and row["configured"].startswith(situation):
+            peer, _, figures = row["compared"].partition("SQLite (")
+            library = " (`eventsourcing`)" if "`eventsourcing`" in peer else ""
+            return {
+                _OURS: row["measured"].partition(";")[0],
+                "SQLite": figures.partition(";")[0] + library,
+            }
+    return {}
 
 
 def _cells(figures: dict[str, str]) -> list[str]:
     """The highest rate, or the lowest time or size, is bold. A row has one unit."""
-    cells = [figures.get(system, "") for system in _SYSTEMS]
-    found = (re.match(r"[\d,.]+", cell) for cell in cells)
-    numbers = {match.string: float(match[0].replace(",", "")) for match in found if match}
-    choose = max if any("/s" in cell for cell in numbers) else min
-    best = choose(numbers.values(), default=None)
-    return [f"**{cell}**" if cell in numbers and numbers[cell] == best else cell for cell in cells]
+    cells = {system: figures.get(system, "") for system in _SYSTEMS}
+    numbers = {
+        system: float(found[0].replace(",", ""))
+        for system, cell in cells.items()
+        if system != _WITHOUT_FSYNC and (found := re.match(r"[\d,.]+", cell))
+    }
+    choose = max if any("/s" in cells[system] for system in numbers) else min
+    best = choose(numbers.values(), default=0.0)
+    return [
+        f"**{cell}**" if numbers.get(system) == best else cell for system, cell in cells.items()
+    ]

@@ -19,6 +19,10 @@ from bench.readme import QUOTED_PARTS, summary
 from quorumlog import __version__
 
 PAGE: Final = Path("docs/benchmarks.md")
+_PAGES_OF_DETAILS: Final = {
+    "peers": "bench/peers/RESULTS.md",
+    "capacity": "docs/operations/capacity.md",
+}
 
 
 @dataclass(frozen=True)
@@ -32,14 +36,17 @@ class Report:
     goals: str = ""
     """For the terminal only: the goals of developers, and the rows that the page leaves out."""
     details: str = ""
-    """Markdown that is too long for the manual."""
+    """Markdown for another page."""
+    has_failures: bool = False
+    """Whether some figures could not be measured. The text says why."""
 
 
 def heading(scale: Scale) -> str:
     """A line that names the release and the machine."""
+    runs = "One run" if scale.repeats == 1 else f"Medians of {scale.repeats} runs"
     return (
         f"quorumlog {__version__}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
-        f"uvloop; {machine()}. Medians of {scale.repeats} runs."
+        f"uvloop; {machine()}. {runs}."
     )
 
 
@@ -103,8 +110,8 @@ def replace_text(path: Path, text: str) -> None:
 def publish(part: str, report: Report, page: Path = PAGE) -> None:
     """Put ``report`` in the place of the one of ``part`` in ``page``.
 
-    Its plot is written beside the page, as ``PART.svg``, and its details into
-    ``bench/PART/RESULTS.md``. If the README quotes the part, its table is written again.
+    Its plot is written beside the page, as ``PART.svg``, and its details into their own page.
+    If the README quotes the part, its table is written again.
 
     Raises:
         ValueError: the markers of a place are missing. Nothing was written.
@@ -116,7 +123,7 @@ def publish(part: str, report: Report, page: Path = PAGE) -> None:
         text += f"\n![The figures of the table as bars]({part}.svg)\n"
     texts[page] = _with_part(page, part, text)
     if report.details:
-        results = page.parent.with_name("bench") / part / "RESULTS.md"
+        results = page.parents[1] / _PAGES_OF_DETAILS[part]
         texts[results] = _with_part(results, part, report.details)
     if part in QUOTED_PARTS:
         readme = page.parent.with_name("README.md")

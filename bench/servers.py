@@ -1,11 +1,13 @@
-"""Server processes of other systems, on loopback."""
+"""Server processes on loopback."""
 
+import contextlib
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from examples.local_cluster import free_address
+from examples.local_cluster import LocalCluster, free_address
 
 
 class ServerFailed(Exception):
@@ -63,6 +65,18 @@ class Servers:
     def _last(self, name: str) -> str:
         lines = self._output(name).read_text(encoding="utf-8", errors="replace").splitlines()
         return " ".join(lines[-3:]) or "(no output)"
+
+
+@contextlib.contextmanager
+def killed_at_the_end(cluster: LocalCluster) -> Iterator[LocalCluster]:
+    """Start ``cluster``. Its data is not needed again, and a clean stop would sync all of it."""
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        for node in cluster.nodes:
+            if node.running:
+                node.kill()
 
 
 def free_port() -> int:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import http.client
 import os
 import re
 import statistics
@@ -13,13 +14,12 @@ from typing import Final
 
 from bench.figures import Scale, percentile, three_digits
 from bench.loads import clients
-from bench.loads.systems import killed_at_the_end
 from bench.loads.traffic import Schedule, Traffic, TrafficFailed, connected
 from bench.markdown import markdown_list, markdown_table
-from bench.metrics import http_get
 from bench.peers import processes
 from bench.peers.system import NODES
 from bench.report import Report, machine, say
+from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog import AsyncClient, __version__
 
@@ -139,7 +139,7 @@ class _Gauges:
 
     def work(self) -> Window:
         """Since the nodes have started."""
-        metrics = "".join(http_get(endpoint, "/metrics") for endpoint in self._endpoints)
+        metrics = "".join(_metrics_of(endpoint) for endpoint in self._endpoints)
         return {
             title: sum(map(float, re.findall(rf"^{name} (\S+)$", metrics, re.MULTILINE)))
             for title, name in WORK.items()
@@ -246,3 +246,9 @@ def verdict(run: Soak) -> list[str]:
 
 def _cell(title: str, figure: float) -> str:
     return three_digits(figure) if title in (P50, P99, CORES) else f"{figure:,.0f}"
+
+
+def _metrics_of(address: str) -> str:
+    with contextlib.closing(http.client.HTTPConnection(address)) as connection:
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read().decode()

@@ -1,8 +1,7 @@
 """The loads that services have, on quorumlog, Kafka and NATS JetStream.
 
-``steady`` sends keyed records on a schedule while a group reads them, and ``compressed`` runs
+``steady`` sends keyed records on a schedule while a group reads them, and ``tools`` runs
 Kafka's own tools. ``systems`` starts the servers, ``measure`` puts each load on each of them,
 ``results`` keeps the figures, and ``tables`` shows them. ``traffic`` and ``clients`` are the two
-processes that make a steady load; :mod:`bench.soak` uses them too. ``transactions`` measures
-Kafka's transactions by itself, because it runs two systems at once.
+processes that make a steady load; :mod:`bench.soak` uses them too.
 """

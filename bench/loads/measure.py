@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import FULL, Scale
-from bench.loads import clients, compressed, steady, tables
-from bench.loads.compressed import ToolLoad, Tools
+from bench.loads import steady, tables, tools
 from bench.loads.results import Load, Result, Results
 from bench.loads.steady import SteadyLoad
-from bench.loads.systems import SYSTEMS, Nodes, System
+from bench.loads.systems import JETSTREAM, KAFKA, KAFKA_DEFAULT, NATIVE, PORT, Nodes, System
+from bench.loads.tools import ToolLoad, Tools
 from bench.peers import kafka
 from bench.peers.system import package_version
 from bench.report import Report, say
@@ -22,47 +22,46 @@ from bench.slow_disk import SlowDisk
 
 RESULTS: Final = Path(".run/loads.json")
 
+Cell = tuple[System, Load]
 
-def measure_steady(directory: Path, scale: Scale) -> Report:
-    """Some 24 minutes at full scale."""
-    return tables.steady_report(_measure_all(steady.LOADS, directory, scale))
+_SYSTEMS_OF: Final[dict[Load, Sequence[System]]] = {
+    # The many small requests of the tools continue Kafka's warm-up.
+    tools.LOAD: (PORT, KAFKA, KAFKA_DEFAULT),
+    steady.LOW_RATE: (NATIVE,),
+    steady.ONE_PARTITION: (NATIVE, KAFKA_DEFAULT, KAFKA, JETSTREAM),
+    steady.MANY_PARTITIONS: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
+    # A load that Kafka may not carry is its last one, so that no other one meets the backlog.
+    steady.HIGH_RATE: (NATIVE, KAFKA_DEFAULT, KAFKA, JETSTREAM),
+    steady.SLOW_DISK: (NATIVE,),
+}
+CELLS: Final = [(system, load) for load, systems in _SYSTEMS_OF.items() for system in systems]
 
 
-def measure_compressed(directory: Path, scale: Scale) -> Report:
-    """Some 8 minutes at full scale."""
-    return tables.compressed_report(_measure_all(compressed.LOADS, directory, scale))
-
-
-def _measure_all(loads: Sequence[Load], directory: Path, scale: Scale) -> Results:
+def measure_loads(directory: Path, scale: Scale) -> dict[str, Report]:
+    """The steady loads and the tools are one part, so that Kafka starts and warms up only once."""
     results = Results(RESULTS if scale.factor == FULL.factor else directory / RESULTS.name)
-    scaled = [replace(load, seconds=load.seconds * scale.factor) for load in loads]
-    measure(SYSTEMS, scaled, directory, results, steady.WARM_UP_S * scale.factor)
-    return results
+    cells = [(system, _scaled(load, scale)) for system, load in CELLS]
+    measure(cells, directory, results, steady.WARM_UP_S * scale.factor)
+    return tables.reports(results)
 
 
 def measure(
-    systems: Sequence[System],
-    loads: Sequence[Load],
-    directory: Path,
-    results: Results,
-    warm_up_s: float = steady.WARM_UP_S,
+    cells: Sequence[Cell], directory: Path, results: Results, warm_up_s: float = steady.WARM_UP_S
 ) -> None:
-    """Add a result for each system, and each of the loads that it can take."""
-    with contextlib.closing(Tools(directory)) as tools:
-        measurer = _Measurer(directory.absolute(), results, tools, warm_up_s)
-        for system in systems:
-            possible = [load for load in loads if _can_take(system, load)]
-            if not system.needs_warm_up:
-                for load in possible:
-                    measurer.on_new_nodes(system, [load])
-            elif possible:
-                measurer.on_new_nodes(system, possible)
+    """Add a result for each cell."""
+    with contextlib.closing(Tools()) as running_tools:
+        measurer = _Measurer(directory.absolute(), results, running_tools, warm_up_s)
+        for cell in cells:
+            if not cell[0].needs_warm_up:
+                measurer.on_new_nodes([cell])
+        if warmed := [cell for cell in cells if cell[0].needs_warm_up]:
+            measurer.on_new_nodes(warmed)
 
 
-def _can_take(system: System, load: Load) -> bool:
+def _scaled(load: Load, scale: Scale) -> Load:
     if isinstance(load, ToolLoad):
-        return system.protocol is clients.KAFKA
-    return system.can_be_slowed or not load.on_slow_disk
+        load = replace(load, records=scale.count(load.records))
+    return replace(load, seconds=load.seconds * scale.factor)
 
 
 def _needs_slow_disk(load: Load) -> bool:
@@ -72,54 +71,57 @@ def _needs_slow_disk(load: Load) -> bool:
 class _Measurer:
     """Starts nodes, measures loads on them, and saves and prints each result at once."""
 
-    def __init__(self, directory: Path, results: Results, tools: Tools, warm_up_s: float) -> None:
+    def __init__(
+        self, directory: Path, results: Results, running_tools: Tools, warm_up_s: float
+    ) -> None:
         self._directory = directory / "nodes"
         self._results = results
-        self._tools = tools
+        self._tools = running_tools
         self._warm_up_s = warm_up_s
 
-    def on_new_nodes(self, system: System, loads: Sequence[Load]) -> None:
-        waiting = list(loads)
+    def on_new_nodes(self, cells: Sequence[Cell]) -> None:
+        """The systems of ``cells`` have the same nodes."""
+        system, waiting = cells[0][0], list(cells)
 
         async def start_and_measure() -> None:
             version = system.version()
             disk = None
-            if any(map(_needs_slow_disk, loads)):
+            if any(_needs_slow_disk(load) for _, load in cells):
                 disk = SlowDisk(self._directory, steady.SYNC_DELAY_S, steady.SYNCS_PER_S)
             async with system.run(self._directory, disk.launcher if disk else ()) as nodes:
                 if system.needs_warm_up:
                     say(f"{system.title}: warming up for {self._warm_up_s:.0f} s")
                     await steady.warm_up(nodes, system.protocol, self._warm_up_s)
                 while waiting:
-                    self._add(system, await self._measure(system, version, nodes, disk, waiting[0]))
+                    self._add(await self._measure(*waiting[0], version, nodes, disk))
                     del waiting[0]
 
         self._directory.mkdir()
         try:
             asyncio.run(start_and_measure())
         except Exception as error:  # each client has errors of its own, and other systems follow
-            for load in waiting:
-                self._add(system, Result(system.name, load.name, problem=_text_of(error)))
+            for each, load in waiting:
+                self._add(Result(each.name, load.name, problem=_text_of(error)))
         finally:
             shutil.rmtree(self._directory)
 
     async def _measure(
-        self, system: System, version: str, nodes: Nodes, disk: SlowDisk | None, load: Load
+        self, system: System, load: Load, version: str, nodes: Nodes, disk: SlowDisk | None
     ) -> Result:
         result = partial(Result, system.name, load.name, version)
         try:
             if isinstance(load, ToolLoad):
                 client = f"the tools of Kafka {kafka.version()}"
-                return result(client, tools=await compressed.measure(load, nodes, self._tools))
+                return result(client, tools=await tools.measure(load, nodes, system, self._tools))
             client = f"{system.protocol.package} {package_version(system.protocol.package)}"
             slow_disk = disk if load.on_slow_disk else None
-            return result(client, await steady.measure(load, nodes, system.protocol, slow_disk))
+            return result(client, await steady.measure(load, nodes, system, slow_disk))
         except Exception as error:  # each client has errors of its own, and other loads follow
             return result(problem=_text_of(error))
 
-    def _add(self, system: System, result: Result) -> None:
+    def _add(self, result: Result) -> None:
         self._results.add(result)
-        say(f"{system.title}, {result.load}: {tables.line_of(result)}")
+        say(f"{result.system}, {result.load}: {tables.line_of(result)}")
 
 
 def _text_of(error: Exception) -> str:

@@ -5,8 +5,8 @@ import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from bench.loads.compressed import ToolFigures, ToolLoad
 from bench.loads.steady import SteadyFigures, SteadyLoad
+from bench.loads.tools import ToolFigures, ToolLoad
 from bench.report import machine, replace_text
 
 Load = SteadyLoad | ToolLoad

@@ -3,18 +3,24 @@
 import asyncio
 import contextlib
 import os
+import statistics
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from bench.figures import percentile
-from bench.loads.systems import Nodes
+from bench.loads.systems import Nodes, System
 from bench.loads.traffic import Protocol, Schedule, Traffic, connected
-from bench.peers.processes import cpu_s, server_pids
+from bench.peers.processes import cpu_s, server_pids, servers_memory_bytes
 from bench.slow_disk import SlowDisk
 
-LEAD_IN_S: Final = 3.0
+RUNS: Final = 3
+RUN_S: Final = 7.0
+"""The runs follow each other without a pause. quorumlog empties its journal every 10 s, so this
+happens in at least two of them, and shows in the median."""
+
+LEAD_IN_S: Final = 2.0
 """The records of the first seconds are not measured."""
 
 MOST_BEHIND_S: Final = 5.0
@@ -23,14 +29,14 @@ MOST_BEHIND_S: Final = 5.0
 LEAST_RATE_SHARE: Final = 0.95
 """Nor does one that delivers less of the rate: it would be that far behind in a longer run."""
 
-WARM_UP_S: Final = 120.0
+WARM_UP_S: Final = 40.0
 SYNC_DELAY_S: Final = 0.002
 SYNCS_PER_S: Final = 3_000
 
 _LEAST_MEASURED_S: Final = 5.0
 _QUIET_CORES: Final = 0.3
 _QUIET_S: Final = 0.5
-_SETTLE_LIMIT_S: Final = 10.0
+_SETTLE_LIMIT_S: Final = 6.0
 
 
 @dataclass(frozen=True)
@@ -39,7 +45,8 @@ class SteadyLoad:
 
     records_per_s: int
     partitions: int
-    seconds: float
+    seconds: float = RUNS * RUN_S
+    """Of all runs together."""
     on_slow_disk: bool = False
 
     @property
@@ -53,25 +60,23 @@ class SteadyLoad:
         return f"{self.records_per_s:,}/s, {partitions}{', slow disk' if self.on_slow_disk else ''}"
 
 
-ONE_PARTITION: Final = SteadyLoad(2_000, 1, seconds=60)
-MANY_PARTITIONS: Final = SteadyLoad(2_000, 100, seconds=60)
-HIGH_RATE: Final = SteadyLoad(10_000, 100, seconds=60)
-LOW_RATE: Final = SteadyLoad(200, 100, seconds=15)
-SLOW_DISK: Final = SteadyLoad(10_000, 1_000, seconds=20, on_slow_disk=True)
-SLOW_DISK_BASELINE: Final = replace(SLOW_DISK, partitions=100)
-LOADS: Final = (ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, LOW_RATE, SLOW_DISK_BASELINE, SLOW_DISK)
+ONE_PARTITION: Final = SteadyLoad(2_000, 1)
+MANY_PARTITIONS: Final = SteadyLoad(2_000, 100)
+HIGH_RATE: Final = SteadyLoad(10_000, 100)
+LOW_RATE: Final = SteadyLoad(200, 100)
+SLOW_DISK: Final = SteadyLoad(10_000, 1_000, on_slow_disk=True)
+LOADS: Final = (LOW_RATE, ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, SLOW_DISK)
 
 
 @dataclass(frozen=True)
 class SteadyFigures:
     """What a system did under a steady load."""
 
-    seconds: float
-    acknowledged_per_s: float
     delivered_per_s: float
     server_cores: float
-    """The CPU time of the three nodes together, divided by ``seconds``."""
+    """Of the three nodes together, as is the memory."""
     client_cores: float
+    memory_mib: float
     is_carried: bool
     """If not, there are no latencies: they would only tell how long the load ran."""
     acknowledged_p50_ms: float = 0.0
@@ -84,28 +89,27 @@ class _Totals(NamedTuple):
     """The counters of one moment."""
 
     at_s: float
-    acknowledged: int
     delivered: int
     server_cpu_s: float
     client_cpu_s: float
 
 
 async def measure(
-    load: SteadyLoad, nodes: Nodes, protocol: Protocol, disk: SlowDisk | None
+    load: SteadyLoad, nodes: Nodes, system: System, disk: SlowDisk | None
 ) -> SteadyFigures:
     """``disk`` is slow while the schedule runs.
 
     Raises:
         TrafficFailed: a record was refused or did not arrive.
     """
-    topic = f"steady-{load.name}"
-    addresses = await nodes.create(topic, load.partitions)
+    topic = f"{system.name}-{load.name}"
+    addresses = await nodes.create(topic, load.partitions, on_disk=system.on_disk)
     lead_in_s = min(LEAD_IN_S, load.seconds)
     schedule = Schedule(
         addresses, [topic], load.partitions, load.records_per_s, lead_in_s + load.seconds
     )
     servers = server_pids(nodes.directory)
-    async with connected(protocol, schedule) as traffic:
+    async with connected(system.protocol, schedule) as traffic:
         await settle(servers)
         with disk.slowed() if disk else contextlib.nullcontext():
             traffic.start()
@@ -115,29 +119,37 @@ async def measure(
             last = _totals(traffic, servers)
             if has_kept_up:
                 await traffic.wait_for_all_records()
+        memory_mib = servers_memory_bytes(nodes.directory) / 2**20
     seconds = last.at_s - first.at_s
     delivered_per_s = (last.delivered - first.delivered) / seconds
     is_carried = has_kept_up and delivered_per_s >= LEAST_RATE_SHARE * load.records_per_s
     figures = SteadyFigures(
-        seconds,
-        acknowledged_per_s=(last.acknowledged - first.acknowledged) / seconds,
         delivered_per_s=delivered_per_s,
         server_cores=(last.server_cpu_s - first.server_cpu_s) / seconds,
         client_cores=(last.client_cpu_s - first.client_cpu_s) / seconds,
+        memory_mib=memory_mib,
         is_carried=is_carried,
     )
     if not is_carried:
         return figures
-    measured = range(round(lead_in_s * load.records_per_s), schedule.records)
-    acknowledged_s = traffic.times.to_acknowledgement_s(measured)
-    delivered_s = traffic.times.to_delivery_s(measured)
+    begin, each = (
+        round(lead_in_s * load.records_per_s),
+        int(load.seconds * load.records_per_s) // RUNS,
+    )
+    runs = [range(begin + run * each, begin + (run + 1) * each) for run in range(RUNS)]
+    acknowledged_s = [traffic.times.to_acknowledgement_s(run) for run in runs]
+    delivered_s = [traffic.times.to_delivery_s(run) for run in runs]
     return replace(
         figures,
-        acknowledged_p50_ms=1000 * percentile(acknowledged_s, 50),
-        acknowledged_p99_ms=1000 * percentile(acknowledged_s, 99),
-        delivered_p50_ms=1000 * percentile(delivered_s, 50),
-        delivered_p99_ms=1000 * percentile(delivered_s, 99),
+        acknowledged_p50_ms=_median_ms(acknowledged_s, 50),
+        acknowledged_p99_ms=_median_ms(acknowledged_s, 99),
+        delivered_p50_ms=_median_ms(delivered_s, 50),
+        delivered_p99_ms=_median_ms(delivered_s, 99),
     )
+
+
+def _median_ms(runs_s: Sequence[Sequence[float]], percent: float) -> float:
+    return 1000 * statistics.median(percentile(run_s, percent) for run_s in runs_s)
 
 
 async def warm_up(nodes: Nodes, protocol: Protocol, seconds: float) -> None:
@@ -146,7 +158,7 @@ async def warm_up(nodes: Nodes, protocol: Protocol, seconds: float) -> None:
     A JVM compiles a method fully after thousands of calls. Without fsync, and with few partitions,
     the brokers serve more requests in the same time. Six partitions make each of them a leader.
     """
-    phases = ((6, False), (100, False), (6, True), (100, True))
+    phases = ((6, False), (100, True))
     for number, (partitions, on_disk) in enumerate(phases):
         topic = f"warm-up-{number}"
         addresses = await nodes.create(topic, partitions, on_disk=on_disk)
@@ -183,6 +195,4 @@ async def _keeps_up(traffic: Traffic, seconds: float) -> bool:
 
 def _totals(traffic: Traffic, servers: Sequence[int]) -> _Totals:
     counts = traffic.times.counts
-    return _Totals(
-        time.monotonic(), counts.acknowledged, counts.delivered, cpu_s(servers), cpu_s(traffic.pids)
-    )
+    return _Totals(time.monotonic(), counts.delivered, cpu_s(servers), cpu_s(traffic.pids))

@@ -1,10 +1,10 @@
-"""The systems that get the loads. Each has three nodes, and syncs before it acknowledges."""
+"""The systems that get the loads. Each has three nodes, and its default settings."""
 
 import abc
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -12,16 +12,13 @@ from typing import Final
 from bench.loads import clients
 from bench.loads.traffic import Protocol
 from bench.peers import jetstream, kafka
-from bench.peers.system import NODES, Variant
+from bench.peers.system import NODES, Variant, repeat_until_done
+from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
-from quorumlog import AsyncClient, __version__
+from quorumlog import AsyncClient, QuorumlogError, __version__
 
-_KAFKA_SETTINGS: Final = {
-    # These only shorten the time between two loads.
-    "group.initial.rebalance.delay.ms": 0,
-    # Each broker looks for deleted logs at this interval. With 0, it would wake every millisecond.
-    "log.segment.delete.delay.ms": 1000,
-}
+_KAFKA_SETTINGS: Final = {"group.initial.rebalance.delay.ms": 0, **kafka.PROMPT_DELETION}
+"""These only shorten the time between two loads."""
 
 
 class Nodes(abc.ABC):
@@ -34,12 +31,8 @@ class Nodes(abc.ABC):
     async def create(self, topic: str, partitions: int, *, on_disk: bool = True) -> list[str]:
         """Create a topic with three replicas. Returns the addresses for its clients.
 
-        Only the warm-up of Kafka passes ``on_disk``.
+        Only Kafka gets topics that are not ``on_disk``.
         """
-
-    async def stored_bytes(self, topic: str) -> int:
-        """The size of the topic's segments, for one replica of each partition."""
-        raise NotImplementedError  # only systems that Kafka's tools can reach are asked
 
 
 @dataclass(frozen=True)
@@ -52,23 +45,12 @@ class System:
     version: Callable[[], str]
     """Of the servers. Raises Missing."""
     run: Callable[[Path, Sequence[str]], AbstractAsyncContextManager[Nodes]]
-    """Starts the nodes in a directory, with a prefix for their commands, and ends them."""
+    """Starts the nodes in a directory, and ends them. quorumlog's commands get the prefix."""
     protocol: Protocol
     needs_warm_up: bool = False
-    """If so, one cluster gets all loads. Otherwise each load has a new one."""
-    can_be_slowed: bool = True
-
-
-@contextlib.contextmanager
-def killed_at_the_end(cluster: LocalCluster) -> Iterator[LocalCluster]:
-    """Start ``cluster``. Its data is not needed again, and a clean stop would sync all of it."""
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        for node in cluster.nodes:
-            if node.running:
-                node.kill()
+    """If so, one cluster gets all loads of all such systems. Otherwise each load has a new one."""
+    on_disk: bool = True
+    """Whether it syncs before it acknowledges."""
 
 
 class _Quorumlog(Nodes):
@@ -80,14 +62,9 @@ class _Quorumlog(Nodes):
     async def create(self, topic: str, partitions: int, *, on_disk: bool = True) -> list[str]:
         async with AsyncClient(*self._servers) as client:
             await client.create_topic(topic, partitions, NODES)
+            # The elections of many partitions would delay the first calls of the clients.
+            await repeat_until_done(partial(client.offsets, topic), QuorumlogError)
         return self._addresses
-
-    async def stored_bytes(self, topic: str) -> int:
-        async with AsyncClient(*self._servers) as client:
-            size_bytes = (await client.describe_topic(topic, usage=True)).size_bytes
-        if size_bytes is None:
-            raise RuntimeError(f"the nodes have not reported the size of {topic}")
-        return size_bytes
 
 
 @contextlib.asynccontextmanager
@@ -123,14 +100,10 @@ class _Kafka(Nodes):
         self._last_topic = topic
         return self._cluster.brokers
 
-    async def stored_bytes(self, topic: str) -> int:
-        segments = self.directory.glob(f"data-*/{topic}-*/*.log")
-        return sum(segment.stat().st_size for segment in segments) // NODES
-
 
 @contextlib.asynccontextmanager
 async def _run_kafka(directory: Path, launcher: Sequence[str]) -> AsyncIterator[Nodes]:
-    async with kafka.run(kafka.DEFAULT_JVM, _KAFKA_SETTINGS, directory, launcher) as cluster:
+    async with kafka.run(kafka.DEFAULT_JVM, _KAFKA_SETTINGS, directory) as cluster:
         yield _Kafka(directory, cluster)
 
 
@@ -168,12 +141,14 @@ PORT: Final = System(
 KAFKA: Final = System(
     "kafka", "Kafka", kafka.version, _run_kafka, clients.KAFKA, needs_warm_up=True
 )
+KAFKA_DEFAULT: Final = replace(
+    KAFKA, name="kafka-default", title="Kafka without fsync", on_disk=False
+)
 JETSTREAM: Final = System(
     "jetstream",
     "JetStream",
     jetstream.version,
     _run_jetstream,
     clients.JETSTREAM,
-    can_be_slowed=False,
 )
-SYSTEMS: Final = (NATIVE, PORT, KAFKA, JETSTREAM)
+SYSTEMS: Final = (NATIVE, PORT, KAFKA, KAFKA_DEFAULT, JETSTREAM)

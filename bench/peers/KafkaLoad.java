@@ -1,14 +1,11 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
-import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.Callback;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -21,7 +18,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * Kafka's Java client in a JVM that stays warm between runs, unlike that of Kafka's own tools.
  *
  * <p>Reads lines "VERB TOPIC BYTES COUNT NANOSECONDS SETTING=VALUE...". It answers "produce" and
- * "consume" with "done RECORDS NANOSECONDS", and "single" and "offered" with "done" and the
+ * "consume" with "done RECORDS NANOSECONDS", and "single" with "done" and the
  * nanoseconds of each record. An error ends the program.
  */
 public class KafkaLoad {
@@ -45,7 +42,6 @@ public class KafkaLoad {
             switch (words[0]) {
                 case "produce" -> produce(producer(settings, topic), topic, value, count);
                 case "single" -> single(producer(settings, topic), topic, value, nanoseconds);
-                case "offered" -> offered(producer(settings, topic), topic, value, count, nanoseconds);
                 case "consume" -> consume(settings, topic, count);
                 default -> throw new IllegalArgumentException(words[0]);
             }
@@ -68,26 +64,6 @@ public class KafkaLoad {
             producer.send(new ProducerRecord<>(topic, 0, null, value)).get();
             answer.append(' ').append(System.nanoTime() - started);
         } while (System.nanoTime() < end);
-        System.out.println(answer);
-    }
-
-    /** Each record counts from the time at which it was due. */
-    private static void offered(
-            KafkaProducer<byte[], byte[]> producer, String topic, byte[] value, int count, long nanoseconds)
-            throws Exception {
-        long[] latencies = new long[count];
-        var sends = new ArrayList<Future<?>>();
-        long started = System.nanoTime();
-        for (int i = 0; i < count; i++) {
-            int number = i;
-            long due = started + nanoseconds * (i + 1) / count;
-            while (System.nanoTime() < due) LockSupport.parkNanos(due - System.nanoTime());
-            Callback callback = (metadata, error) -> latencies[number] = System.nanoTime() - due;
-            sends.add(producer.send(new ProducerRecord<>(topic, 0, null, value), callback));
-        }
-        for (var send : sends) send.get();
-        var answer = new StringBuilder("done");
-        for (long latency : latencies) answer.append(' ').append(latency);
         System.out.println(answer);
     }
 

@@ -1,4 +1,4 @@
-"""The same work done by quorumlog, Kafka, NATS JetStream and etcd: ``make bench ONLY=peers``.
+"""The same work done by quorumlog, Kafka and NATS JetStream: ``make bench ONLY=peers``.
 
 ``steps`` says what is measured, ``measure`` how, and ``system`` what each system provides for it.
 """
@@ -8,17 +8,16 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import FULL, Scale
-from bench.peers import etcd, jetstream, kafka, plot, quorumlog, table
+from bench.peers import jetstream, kafka, plot, quorumlog, table
 from bench.peers.measure import compare
 from bench.peers.results import Comparison
 from bench.report import Report
 
-SYSTEMS: Final = (quorumlog.SYSTEM, kafka.SYSTEM, jetstream.SYSTEM, etcd.SYSTEM)
+SYSTEMS: Final = (quorumlog.SYSTEM, kafka.SYSTEM, jetstream.SYSTEM)
 RESULTS: Final = Path(".run/peers.json")
 
 
 def measure_peers(directory: Path, scale: Scale) -> Report:
-    """Some 18 minutes at full scale."""
     comparison = Comparison(scale.repeats)
     path = RESULTS if scale.factor == FULL.factor else RESULTS.with_stem("peers-quick")
     compare(SYSTEMS, directory, scale, comparison, partial(comparison.save, path))
@@ -32,6 +31,6 @@ def report_of(comparison: Comparison) -> Report:
     return Report(
         table.render(comparison, SYSTEMS),
         plot.draw(comparison),
-        goals=table.ratios(comparison, quorumlog.SYSTEM.name),
         details=table.details(comparison, SYSTEMS),
+        has_failures=comparison.has_failures,
     )

@@ -29,7 +29,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory(dir=RESULTS.parent) as directory:
             compare([systems[again]], Path(directory), scale, comparison, save)
     report = report_of(comparison)
-    print(report.text, report.details, report.goals, sep="\n")
+    print(report.text, report.details, sep="\n")
     publish("peers", report)
 
 

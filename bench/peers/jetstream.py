@@ -8,18 +8,17 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from bench.peers.system import (
     ANSWER_LIMIT_S,
-    DEFAULTS,
     NODES,
     PYTHON,
     START_LIMIT_S,
-    TUNED,
+    Bulk,
     Client,
     Cluster,
     Done,
@@ -33,12 +32,10 @@ from bench.servers import Servers, free_port
 
 _NAME: Final = "JetStream"
 _GO: Final = "Go"
+_GO_MODULE: Final = "github.com/nats-io/natscli/nats@v0.5.0"
 
-_GO_PUBLISHERS: Final = (
-    "pub async --batch=4000",
-    "pub fast --batch=1000 --max-outstanding-acks=8",
-    "pub atomic --batch=1000",
-)
+_GO_BATCHES: Final = "pub fast --batch=1000 --max-outstanding-acks=8"
+_GO_EACH: Final = "pub async --batch=4000"
 _GO_CONSUMERS: Final = ("ordered --batch=2000", "ordered --batch=20000")
 
 _FLOW: Final = 1_000
@@ -102,22 +99,19 @@ async def run(directory: Path, *, synced: bool) -> AsyncIterator["JetStream"]:
             yield cluster
 
 
-def _variants(on_disk: bool) -> list[Variant]:
-    variant = partial(Variant, _NAME, on_disk)
-    return [variant(DEFAULTS), variant(TUNED), variant(TUNED, _GO)]
-
-
 SYSTEM: Final = System(
     _NAME,
     packages=["nats-py"],
     version=version,
-    clusters=[(partial(run, synced=on_disk), _variants(on_disk)) for on_disk in (True, False)],
-    failovers={Variant(_NAME): partial(run, synced=True)},
+    clusters=[
+        (partial(run, synced=True), [Variant(_NAME), Variant(_NAME, language=_GO)]),
+        (partial(run, synced=False), [Variant(_NAME, on_disk=False)]),
+    ],
+    failover=partial(run, synced=True),
     notes=[
-        "On disk: `sync_interval: always`, at two of three nodes. In memory is its default. A "
-        "retry may store a record twice. The client is connected to the leader, which saves it a "
-        "hop.",
-        "Only clients and streams are tuned. The timeouts of elections are not configurable.",
+        "With fsync: `sync_interval: always`, at two of three nodes. A retry may store a record "
+        "twice. The client is connected to the leader, which saves it a hop.",
+        "The servers have their defaults. The timeouts of elections are not configurable.",
     ],
 )
 
@@ -135,33 +129,26 @@ class JetStream(Cluster):
     def client(self, variant: Variant) -> Client:
         if variant.language != PYTHON:
             if shutil.which("nats") is None:
-                raise Missing("there is no program nats in PATH")
+                raise Missing(f"there is no program nats in PATH: go install {_GO_MODULE}")
+            read = self._go_ways(*_GO_CONSUMERS)
             return Client(
-                send_many={f"`nats bench js {it}`": partial(self._go, it) for it in _GO_PUBLISHERS},
-                read={f"`nats bench js {it}`": partial(self._go, it) for it in _GO_CONSUMERS},
+                send_many=self._go_ways(_GO_BATCHES),
+                send_each=self._go_ways(_GO_EACH),
+                read=read,
+                read_each=read,
             )
-        if variant.settings == DEFAULTS:
-            publish = {"`publish_async`": timed(self._publish_async)}
-            ordered = {"an ordered consumer": self._read_ordered}
-            return Client(
-                send_many=publish,
-                send_each=publish,
-                send_one={"": self._send_one},
-                read=ordered,
-                read_each=ordered,
-            )
-        fast = {f"fast batches, acknowledged every {_FLOW:,}": timed(self._publish_fast)}
         pull = {f"pulls of {_PULL:,} without acknowledgements": self._pull}
         return Client(
-            send_many=fast, send_spread=fast if variant.on_disk else {}, read=pull, read_each=pull
+            send_many={f"fast batches, acknowledged every {_FLOW:,}": timed(self._publish_fast)},
+            send_each={"`publish_async`": timed(self._publish_async)},
+            send_one={"": self._send_one},
+            read=pull,
+            read_each=pull,
         )
 
     async def create(self, topic: str, variant: Variant) -> None:
         """Create the stream, and connect to its leader."""
         from nats.errors import Error
-
-        allowed = ("allow_batched", "allow_atomic", "allow_direct")
-        settings = dict.fromkeys(allowed if variant.settings == TUNED else (), True)
 
         async def attempt() -> None:
             self._servers.check_running()
@@ -169,11 +156,18 @@ class JetStream(Cluster):
             # A request that is sent before the servers have elected a leader gets no response.
             streams = self._connections[topic].jetstream(timeout=1)
             subjects = [topic, f"{topic}.*"]
-            await streams.add_stream(name=topic, subjects=subjects, num_replicas=NODES, **settings)
+            await streams.add_stream(
+                name=topic, subjects=subjects, num_replicas=NODES, allow_batched=True
+            )
             leader = await self._leader(topic)
             await self._connect(topic, leader, *(it for it in self._clients if it != leader))
 
         await repeat_until_done(attempt, Error, OSError, KeyError, limit_s=START_LIMIT_S)
+
+    async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
+        """A record is stored in the same way however it was sent."""
+        await self.create(topic, Variant(_NAME))
+        await self._publish_fast(topic, value, count)
 
     async def stored(self, topic: str) -> int:
         return int((await self._streams[topic].stream_info(topic)).state.messages)
@@ -203,14 +197,11 @@ class JetStream(Cluster):
         return count
 
     async def _publish_fast(self, topic: str, value: bytes, count: int) -> int:
-        return await self.publish_fast(topic, [value] * count)
-
-    async def publish_fast(self, topic: str, values: Sequence[bytes]) -> int:
         """One batch of JetStream's fast ingest, for which nats-py has no call.
 
         The reply subject of a message is ``INBOX.BATCH.FLOW.GAPS.NUMBER.OPERATION.$FI``.
         """
-        connection, count = self._connections[topic], len(values)
+        connection = self._connections[topic]
         inbox = connection.new_inbox()
         replies = await connection.subscribe(f"{inbox}.>")
 
@@ -222,56 +213,29 @@ class JetStream(Cluster):
 
         prefix, acknowledged = f"{inbox}.{_FLOW}.fail", 0
         start, append, commit = range(3)
-        await connection.publish(topic, values[0], f"{prefix}.1.{start}.$FI")
+        await connection.publish(topic, value, f"{prefix}.1.{start}.$FI")
         await next_reply()
         for number in range(2, count):
-            await connection.publish(topic, values[number - 1], f"{prefix}.{number}.{append}.$FI")
+            await connection.publish(topic, value, f"{prefix}.{number}.{append}.$FI")
             if number % _FLOW == 0:
                 await asyncio.sleep(0)
                 while number - acknowledged >= _UNACKNOWLEDGED:
                     acknowledged = (await next_reply())["seq"]
-        await connection.publish(topic, values[-1], f"{prefix}.{count}.{commit}.$FI")
+        await connection.publish(topic, value, f"{prefix}.{count}.{commit}.$FI")
         while "count" not in (reply := await next_reply()):
             pass
         await replies.unsubscribe()
         return int(reply["count"])
 
-    async def _read_ordered(self, topic: str, value: bytes, count: int) -> Done:
-        from nats.js.api import ConsumerConfig
-
-        seen = 0
-        finished = asyncio.Event()
-
-        async def receive(message: Any) -> None:
-            nonlocal seen
-            seen += bool(message.data)
-            if seen == count:
-                finished.set()
-
-        config = ConsumerConfig(**await self._newest(topic, count))
-        subscription = await self._streams[topic].subscribe(
-            topic, cb=receive, config=config, ordered_consumer=True
-        )
-        started = time.perf_counter()
-        await finished.wait()
-        done = Done(seen, time.perf_counter() - started)
-        await subscription.unsubscribe()
-        return done
-
     async def _pull(self, topic: str, value: bytes, count: int) -> Done:
-        return await self.pull(topic, count, len)
-
-    async def pull(self, topic: str, count: int, take: Callable[[bytes], object]) -> Done:
-        """Call ``take`` with each of the newest values.
-
-        With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more.
-        """
+        """With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more."""
         consumer = await self._streams[topic].add_consumer(
             topic,
             ack_policy="none",
             mem_storage=True,
             num_replicas=1,
-            **await self._newest(topic, count),
+            deliver_policy="by_start_sequence",
+            opt_start_seq=await self.stored(topic) - count + 1,
         )
         subject = f"$JS.API.CONSUMER.MSG.NEXT.{topic}.{consumer.name}"
         seen = 0
@@ -280,7 +244,6 @@ class JetStream(Cluster):
         async def receive(message: Any) -> None:
             nonlocal seen
             seen += bool(message.data)
-            take(message.data)
             if seen == count or not message.data:
                 finished.set()
             elif seen % _PULL == 0:
@@ -294,10 +257,8 @@ class JetStream(Cluster):
             await finished.wait()
             return Done(seen, time.perf_counter() - started)
 
-    async def _newest(self, topic: str, count: int) -> dict[str, Any]:
-        """The settings of a consumer of the newest records. The server removes it after use."""
-        first = await self.stored(topic) - count + 1
-        return {"deliver_policy": "by_start_sequence", "opt_start_seq": first}
+    def _go_ways(self, *commands: str) -> dict[str, Bulk]:
+        return {f"`nats bench js {it}`": partial(self._go, it) for it in commands}
 
     async def _go(self, command: str, topic: str, value: bytes, count: int) -> Done:
         """With NATS's own load generator, which measures the time itself."""

@@ -14,13 +14,11 @@ from typing import Any, Final, TypeVar
 
 from bench.figures import Scale
 from bench.peers.kafka_clients import JARS, JavaClient, PythonClients, Settings, java
-from bench.peers.steps import SMALL, offered_latencies
+from bench.peers.steps import SMALL
 from bench.peers.system import (
-    DEFAULTS,
     NODES,
     PYTHON,
     START_LIMIT_S,
-    TUNED,
     Client,
     Cluster,
     Missing,
@@ -67,6 +65,10 @@ _TUNED_BROKER: Final = {
     "socket.receive.buffer.bytes": -1,
     "replica.socket.receive.buffer.bytes": -1,
 }
+
+PROMPT_DELETION: Final = {"log.segment.delete.delay.ms": 1000}
+"""Each broker looks for deleted logs at this interval. With 0, it would wake every millisecond."""
+
 _SHORT_TIMEOUTS: Final = {
     "broker.session.timeout.ms": 600,
     "broker.heartbeat.interval.ms": 100,
@@ -80,26 +82,22 @@ _ON_DISK: Final = {"flush.messages": "1", "min.insync.replicas": "2"}
 _LARGE_BATCHES: Final = {"batch.num.messages": 100_000, "message.max.bytes": 8 * _MIB}
 _PRODUCERS: Final[Sequence[Settings]] = (
     {"batch.size": 1_000_000, "linger.ms": 5},
-    {"batch.size": 1_000_000, "linger.ms": 50},
     {"batch.size": 4_000_000, "linger.ms": 100, "queue.buffering.max.messages": 200_000}
     | _LARGE_BATCHES,
 )
 _SINGLE_PRODUCER: Final = {"linger.ms": 0, "retry.backoff.ms": 10, "retry.backoff.max.ms": 50}
-_SCHEDULED_PRODUCERS: Final[Sequence[Settings]] = (
-    {"linger.ms": 0, "max.in.flight.requests.per.connection": 1},
-    {"linger.ms": 1},
-    {"linger.ms": 4},
-)
-"""A broker syncs each request by itself. With a request for each record, it falls behind."""
+_ONE_RECORD_BATCHES: Final = {
+    "batch.num.messages": 1,
+    "linger.ms": 0,
+    "enable.idempotence": False,
+    "acks": 1,
+}
+"""An idempotent producer would have only five batches in flight. Their size is the same."""
 
-CONSUMER_SETTINGS: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
+_CONSUMER: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
 """By default, a consumer whose queue is full does not fetch for a second."""
 
-_CONSUMERS: Final[Sequence[Settings]] = (
-    CONSUMER_SETTINGS,
-    CONSUMER_SETTINGS | {"queued.min.messages": 20_000},
-    CONSUMER_SETTINGS | {"max.partition.fetch.bytes": 8 * _MIB},
-)
+_SHORT_QUEUE: Final = _CONSUMER | {"queued.min.messages": 20_000}
 _JAVA_PRODUCERS: Final[Sequence[Settings]] = tuple(
     {
         "batch.size": size,
@@ -122,8 +120,8 @@ _JAVA_CONSUMERS: Final[Sequence[Settings]] = tuple(
 )
 
 _HEAT_RUN_S: Final = 5.0
-_LEAST_HEAT_RUNS: Final = 7
-_MOST_HEAT_RUNS: Final = 11
+_LEAST_HEAT_RUNS: Final = 11
+_MOST_HEAT_RUNS: Final = 14
 _JAVA_HEAT_S: Final = 8.0
 
 
@@ -152,10 +150,7 @@ def java_version(output: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def run(
-    jvm: Sequence[str], tuning: Settings, directory: Path, launcher: Sequence[str] = ()
-) -> AsyncIterator["Kafka"]:
-    """``launcher`` is a prefix for the commands of the brokers."""
+async def run(jvm: Sequence[str], tuning: Settings, directory: Path) -> AsyncIterator["Kafka"]:
     brokers = {number: f"127.0.0.1:{free_port()}" for number in range(1, NODES + 1)}
     controllers = {number: f"127.0.0.1:{free_port()}" for number in brokers}
     voters = ",".join(f"{number}@{address}" for number, address in controllers.items())
@@ -178,43 +173,33 @@ async def run(
             paths[number].write_text("".join(lines), encoding="utf-8")
         _format_directories(paths.values())
         for number, path in paths.items():
-            servers.start(str(number), *launcher, *java("kafka.Kafka", str(path), options=jvm))
+            servers.start(str(number), *java("kafka.Kafka", str(path), options=jvm))
         kills = {broker: partial(servers.kill, str(number)) for number, broker in brokers.items()}
         with contextlib.closing(Kafka(kills, servers.check_running)) as cluster:
             yield cluster
 
 
-def _variants(settings: str) -> list[Variant]:
-    return [
-        Variant(_NAME, on_disk, settings, language)
-        for on_disk in (True, False)
-        for language in (PYTHON, "Java")
-    ]
-
+_VARIANTS: Final = [
+    Variant(_NAME, on_disk, language) for on_disk in (True, False) for language in (PYTHON, "Java")
+]
 
 SYSTEM: Final = System(
     _NAME,
-    packages=["confluent-kafka", "aiokafka"],
+    packages=["confluent-kafka"],
     version=version,
-    clusters=[
-        (partial(run, DEFAULT_JVM, {}), _variants(DEFAULTS)),
-        (partial(run, _TUNED_JVM, _TUNED_BROKER), _variants(TUNED)),
-    ],
-    failovers={
-        Variant(_NAME): partial(run, _COLD_JVM, {}),
-        Variant(_NAME, settings=TUNED): partial(run, _COLD_JVM, _SHORT_TIMEOUTS),
-    },
+    clusters=[(partial(run, _TUNED_JVM, _TUNED_BROKER | PROMPT_DELETION), _VARIANTS)],
+    failover=partial(run, _COLD_JVM, _SHORT_TIMEOUTS),
     notes=[
-        f"On disk: {settings_text(_ON_DISK)}. In memory is its default, which Kafka's manual "
-        "recommends: it relies on replication. Either way it waits for all three replicas while "
+        f"With fsync: {settings_text(_ON_DISK)}. Kafka's manual recommends its default without "
+        "fsync, which relies on replication. Either way it waits for all three replicas while "
         "they are in sync. All producers are idempotent, as quorumlog's is.",
         "Each node is broker and controller. Before the warm-up, the brokers get small requests "
         f"for {_LEAST_HEAT_RUNS * _HEAT_RUN_S:.0f} to {_MOST_HEAT_RUNS * _HEAT_RUN_S:.0f} s, until "
         f"the JVMs are steady. The JVM of the Java client gets {_JAVA_HEAT_S:.0f} s, and stays "
-        "running. The memory of the brokers depends mostly on the heap: 1 GiB each by default.",
-        f"Tuned brokers: `{' '.join(_TUNED_JVM)}`, {settings_text(_TUNED_BROKER)}. Where the "
-        f"leader is killed: {settings_text(_SHORT_TIMEOUTS)}. There, default brokers too run "
-        f"with `{_COLD_JVM[-1]}`, which is faster in a new JVM.",
+        "running. The topic of one-record batches has one replica, because only leaders are read.",
+        f"The brokers are tuned: `{' '.join(_TUNED_JVM)}`, {settings_text(_TUNED_BROKER)}. Where "
+        f"the leader is killed, they have {settings_text(_SHORT_TIMEOUTS)}, and "
+        f"`{_COLD_JVM[-1]}`, which is faster in a new JVM.",
     ],
 )
 
@@ -268,34 +253,25 @@ class Kafka(Cluster):
     def client(self, variant: Variant) -> Client:
         python = self._python
         if variant.language != PYTHON:
-            return self._java_client(variant)
+            return self._java_client()
         poll = partial(python.read, each=True)
-        if variant.settings == DEFAULTS:
-            return Client(
-                send_many=_ways(python.send_many, [{}]),
-                send_each=_ways(python.send_each, [{}]),
-                send_one=_ways(python.send_one, [{}]),
-                read=_ways(python.read, [{}]),
-                read_each=_ways(poll, [{}], "`poll`"),
-            )
-        sends = _ways(python.send_one, _SCHEDULED_PRODUCERS)
         return Client(
             send_many=_ways(python.send_many, _PRODUCERS),
-            send_spread=_ways(python.send_many, _PRODUCERS if variant.on_disk else ()),
             send_each=_ways(python.send_each, _PRODUCERS),
             send_one=_ways(python.send_one, [_SINGLE_PRODUCER]),
-            on_schedule={name: partial(offered_latencies, send) for name, send in sends.items()},
-            read=_ways(python.read, _CONSUMERS),
-            read_each=_ways(poll, [CONSUMER_SETTINGS], "`poll`")
-            | _ways(python.read_aiokafka, [{"check_crcs": False}], "aiokafka"),
+            read=_ways(python.read, [_CONSUMER, _SHORT_QUEUE], "`consume`"),
+            read_each=_ways(python.read, [_SHORT_QUEUE], "`consume`")
+            | _ways(poll, [_CONSUMER], "`poll`"),
         )
 
-    async def create(self, topic: str, variant: Variant, partitions: int = 1) -> None:
+    async def create(
+        self, topic: str, variant: Variant, partitions: int = 1, replicas: int = NODES
+    ) -> None:
         async def attempt() -> None:
             self._check_running()
             if len(self._admin.list_topics(timeout=1).brokers) < NODES:
                 raise self._kafka.KafkaException("a broker has not registered")
-            new = self._new_topic(topic, variant, partitions)
+            new = self._new_topic(topic, variant, partitions, replicas)
             try:
                 self._admin.create_topics([new], operation_timeout=5)[topic].result()
             except self._kafka.KafkaException as error:
@@ -304,6 +280,18 @@ class Kafka(Cluster):
 
         await repeat_until_done(attempt, self._kafka.KafkaException, limit_s=START_LIMIT_S)
         await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
+
+    async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
+        async def check_committed() -> None:
+            if (stored := await self.stored(topic)) != count:
+                raise ServerFailed(f"{topic} has {stored:,} of {count:,} records")
+
+        # Followers that fetch after each record would only make the filling take minutes.
+        replicas = 1 if singly else NODES
+        await self.create(topic, Variant(_NAME, on_disk=False), replicas=replicas)
+        settings = _ONE_RECORD_BATCHES if singly else _PRODUCERS[0]
+        await self._python.send_many(settings, topic, value, count)
+        await repeat_until_done(check_committed, ServerFailed)
 
     def delete(self, topic: str) -> None:
         self._admin.delete_topics([topic], operation_timeout=START_LIMIT_S)[topic].result()
@@ -328,53 +316,49 @@ class Kafka(Cluster):
         self._heated.add(variant.language)
         if variant.language == PYTHON:
             return await self._heat_brokers(scale)
-        await self._heat_java_client(variant, scale)
+        await self._heat_java_client(scale)
         return True
 
     def close(self) -> None:
         self._python.close()
         self._java.close()
 
-    def _new_topic(self, topic: str, variant: Variant, partitions: int) -> Any:
+    def _new_topic(self, topic: str, variant: Variant, partitions: int, replicas: int) -> Any:
         """The brokers take turns as leaders."""
-        replicas = [
-            [(leader + number) % NODES + 1 for number in range(NODES)]
+        assignment = [
+            [(leader + number) % NODES + 1 for number in range(replicas)]
             for leader in itertools.islice(self._created, partitions)
         ]
         settings = _ON_DISK if variant.on_disk else {}
         return self._kafka.admin.NewTopic(
-            topic, partitions, replica_assignment=replicas, config=settings
+            topic, partitions, replica_assignment=assignment, config=settings
         )
 
-    def _java_client(self, variant: Variant) -> Client:
+    def _java_client(self) -> Client:
         """It has only calls for single records, so its bulk is also its *one by one*."""
-        tuned = variant.settings == TUNED
-        send = _ways(partial(self._java.run, "produce"), _JAVA_PRODUCERS if tuned else [{}])
-        read = _ways(partial(self._java.run, "consume"), _JAVA_CONSUMERS if tuned else [{}])
-        has_latencies = tuned and variant.on_disk
-        single = [_JAVA_SINGLE_PRODUCER] if has_latencies else []
-        scheduled = _SCHEDULED_PRODUCERS if has_latencies else ()
+        send = _ways(partial(self._java.run, "produce"), _JAVA_PRODUCERS)
+        read = _ways(partial(self._java.run, "consume"), _JAVA_CONSUMERS)
         return Client(
             send_many=send,
             send_each=send,
-            one_at_a_time=_ways(partial(self._java.latencies, "single"), single),
-            on_schedule=_ways(partial(self._java.latencies, "offered"), scheduled),
+            one_at_a_time=_ways(self._java.latencies, [_JAVA_SINGLE_PRODUCER]),
             read=read,
             read_each=read,
         )
 
-    async def _heat_java_client(self, variant: Variant, scale: Scale) -> None:
+    async def _heat_java_client(self, scale: Scale) -> None:
         """Without fsync, which would leave the client with little to do."""
         topic, count = "heat-java", scale.count(100_000)
         await self.create(topic, Variant(_NAME, on_disk=False))
-        producer = _JAVA_PRODUCERS[0] if variant.settings == TUNED else {}
+        producer = _JAVA_PRODUCERS[0]
         async with asyncio.timeout(START_LIMIT_S):
             await self._java.run("produce", producer, topic, SMALL, 1)
             deadline = time.perf_counter() + _JAVA_HEAT_S * scale.factor
             while time.perf_counter() < deadline:
                 await self._java.run("produce", producer, topic, SMALL, count)
                 await self._java.run("consume", _JAVA_CONSUMERS[0], topic, SMALL, count)
-                await self._java.latencies("single", _JAVA_SINGLE_PRODUCER, topic, SMALL, 0.3)
+                await self._java.latencies(_JAVA_SINGLE_PRODUCER, topic, SMALL, 0.3)
+        self.delete(topic)
 
     async def _heat_brokers(self, scale: Scale) -> bool:
         """The JVM compiles a method fully after thousands of calls, and large batches make few
@@ -395,11 +379,13 @@ class Kafka(Cluster):
             async with asyncio.timeout(START_LIMIT_S):
                 counts.append(sum(await asyncio.gather(*(send_until(deadline, t) for t in topics))))
             if len(counts) >= _LEAST_HEAT_RUNS and is_steady(counts):
-                return True
-        return False
+                break
+        for topic in topics:
+            self.delete(topic)
+        return is_steady(counts)
 
     async def _check_in_sync(self, topic: str) -> None:
-        """An acknowledgement waits for the replicas that are in sync: all three must be."""
+        """An acknowledgement waits for the replicas that are in sync: all must be."""
         partitions = self._admin.list_topics(topic, timeout=10).topics[topic].partitions
-        if not partitions or any(len(it.isrs) < NODES for it in partitions.values()):
-            raise ServerFailed(f"{topic} has fewer than {NODES} replicas in sync")
+        if not partitions or any(len(it.isrs) < len(it.replicas) for it in partitions.values()):
+            raise ServerFailed(f"{topic} has replicas that are not in sync")

@@ -1,4 +1,4 @@
-"""Clients of Kafka's protocol: librdkafka and aiokafka in Python, and the Java client."""
+"""Clients of Kafka's protocol: librdkafka in Python, and the Java client."""
 
 import asyncio
 import contextlib
@@ -10,8 +10,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from bench.client import STEP
-from bench.peers.steps import OFFERED_PER_S
 from bench.peers.system import Done
 
 JARS: Final = Path(".cache/kafka")
@@ -20,6 +18,9 @@ Settings = Mapping[str, object]
 
 _QUEUE_LIMIT: Final = "queue.buffering.max.messages"
 _DEFAULT_QUEUE_LIMIT: Final = 100_000
+_STEP: Final = 1_000
+"""After this number of records, a producer handles the answers."""
+
 _READ_STEP: Final = 2_000
 _WAIT_S: Final = 10.0
 _DONE: Final = "done"
@@ -69,9 +70,9 @@ class PythonClients:
 
     async def send_many(self, settings: Settings, topic: str, value: bytes, count: int) -> Done:
         producer = self._producer(settings)
-        messages = [{"value": value} for _ in range(STEP)]
+        messages = [{"value": value} for _ in range(_STEP)]
         started, queued = time.perf_counter(), 0
-        for first in range(0, count, STEP):
+        for first in range(0, count, _STEP):
             await self._wait_for_space(producer, settings)
             queued += producer.produce_batch(topic, messages[: count - first], partition=0)
         await _flush(producer)
@@ -87,9 +88,9 @@ class PythonClients:
         producer = self._producer(settings)
         produce = producer.produce
         started = time.perf_counter()
-        for first in range(0, count, STEP):
+        for first in range(0, count, _STEP):
             await self._wait_for_space(producer, settings)
-            for _ in range(min(STEP, count - first)):
+            for _ in range(min(_STEP, count - first)):
                 produce(topic, value, on_delivery=delivered)
         await _flush(producer)
         return Done(count - len(errors), time.perf_counter() - started)
@@ -116,22 +117,6 @@ class PythonClients:
                     break
                 seen += found
                 await asyncio.sleep(0)
-            return Done(seen, time.perf_counter() - started)
-
-    async def read_aiokafka(self, settings: Settings, topic: str, value: bytes, count: int) -> Done:
-        import aiokafka
-
-        seen = 0
-        consumer = aiokafka.AIOKafkaConsumer(bootstrap_servers=self._brokers, **settings)
-        async with consumer:
-            partition = aiokafka.TopicPartition(topic, 0)
-            consumer.assign([partition])
-            consumer.seek(partition, (await consumer.end_offsets([partition]))[partition] - count)
-            started = time.perf_counter()
-            async for message in consumer:
-                seen += message.value is not None
-                if seen == count:
-                    break
             return Done(seen, time.perf_counter() - started)
 
     def close(self) -> None:
@@ -166,14 +151,12 @@ class PythonClients:
         limit = int(str(settings.get(_QUEUE_LIMIT, _DEFAULT_QUEUE_LIMIT)))
         producer.poll(0)
         await asyncio.sleep(0)
-        while len(producer) > limit - STEP:
+        while len(producer) > limit - _STEP:
             producer.poll(0.01)
             await asyncio.sleep(0)
 
 
 async def _flush(producer: Any) -> None:
-    # It blocks, so the tasks of other topics must queue their last records first.
-    await asyncio.sleep(0)
     while producer.flush(0.1):  # noqa: ASYNC110  # flush waits, and librdkafka has no event
         await asyncio.sleep(0)
 
@@ -193,11 +176,10 @@ class JavaClient:
         return Done(records, nanoseconds / 1e9)
 
     async def latencies(
-        self, verb: str, settings: Settings, topic: str, value: bytes, seconds: float
+        self, settings: Settings, topic: str, value: bytes, seconds: float
     ) -> list[float]:
-        """``verb`` is ``single`` or ``offered``."""
-        count = max(1, round(seconds * OFFERED_PER_S))
-        command = f"{verb} {topic} {len(value)} {count} {round(seconds * 1e9)}"
+        """Of records that are each sent when the one before is acknowledged."""
+        command = f"single {topic} {len(value)} 0 {round(seconds * 1e9)}"
         return [nanoseconds / 1e9 for nanoseconds in await self._call(command, settings)]
 
     async def _call(self, command: str, settings: Settings) -> list[int]:

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import math
+import os
 import shutil
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -10,19 +12,30 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import Scale
-from bench.peers.processes import servers_memory_bytes
-from bench.peers.results import Comparison
-from bench.peers.steps import MEMORY, OUTAGE, SMALL, Ledger, Step, single_latencies, steps_of
+from bench.peers.results import STILL_FASTER, Comparison
+from bench.peers.steps import (
+    LARGE_STOCK,
+    OUTAGE,
+    RUN_S,
+    SINGLE_STOCK,
+    SMALL,
+    Ledger,
+    Step,
+    Stock,
+    readers_of,
+    single_latencies,
+    writers_of,
+)
 from bench.peers.system import Cluster, Missing, Run, System, Variant, is_steady, package_version
 from bench.report import say
 
-RUN_S: Final = 0.8
 WARM_UP_RUN_S: Final = 0.4
 
 _TRIALS: Final = 2
 _MOST_WARM_UP_RUNS: Final = 8
-_RUN_LIMIT_S: Final = 20.0
-_MOST_LOST_S: Final = 50.0
+_RUN_LIMIT_S: Final = 30.0
+_FILL_LIMIT_S: Final = 150.0
+_MOST_LOST_S: Final = 70.0
 """When failures have taken this time, a cluster is given up, so that the others keep their time."""
 
 
@@ -45,7 +58,7 @@ def compare(
             continue
         for run, variants in system.clusters:
             measurer().measure(run, variants)
-        failovers += [(measurer(), run, variant) for variant, run in system.failovers.items()]
+        failovers.append((measurer(), system.failover, Variant(system.name)))
     # These need a new cluster in each round anyway, so the systems can take turns.
     for number in range(1, scale.repeats + 1):
         for each, run, variant in failovers:
@@ -66,12 +79,15 @@ class _Measurer:
 
     def measure(self, run: Run, variants: Sequence[Variant]) -> None:
         async def work(cluster: Cluster) -> None:
+            # Readers get the same from the page cache, whatever the durability.
+            stocks = await self._fill(cluster, variants[0]) if variants[0].on_disk else []
             for number, variant in enumerate(variants):
                 if self._has_given_up:
                     self._note(f"{variant.label}: left out after these failures")
                     continue
                 with self._noting(variant.label):
-                    await self._measure_variant(cluster, variant, f"v{number}")
+                    readable = stocks if variant.on_disk else []
+                    await self._measure_variant(cluster, variant, f"v{number}", readable)
 
         self._on_new_cluster(run, variants[0].label, work)
 
@@ -119,17 +135,38 @@ class _Measurer:
             self._save()
             shutil.rmtree(self._directory)
 
-    async def _measure_variant(self, cluster: Cluster, variant: Variant, prefix: str) -> None:
-        say(f"warming up {variant.label}")
-        client = cluster.client(variant)
+    async def _heat(self, cluster: Cluster, variant: Variant) -> None:
         with self._noting(f"{variant.label}, the warm-up of the programs"):
             if not await cluster.heat(variant, self._scale):
-                self._note(f"{variant.label}: the servers were still getting faster")
+                self._note(f"{variant.label}: the servers were {STILL_FASTER}")
+
+    async def _fill(self, cluster: Cluster, variant: Variant) -> list[Stock]:
+        """Returns the stocks that have all their records."""
+        await self._heat(cluster, variant)  # a cold JVM would take minutes for the small requests
+        filled = []
+        for stock in (SINGLE_STOCK, LARGE_STOCK):
+            say(f"filling {stock.topic}")
+            count = math.ceil(stock.records * self._scale.factor)
+            with self._noting(f"{variant.system}, filling {stock.topic}"):
+                async with asyncio.timeout(_FILL_LIMIT_S):
+                    await cluster.fill(stock.topic, stock.value, count, singly=stock.singly)
+                filled.append(stock)
+        return filled
+
+    async def _measure_variant(
+        self, cluster: Cluster, variant: Variant, prefix: str, stocks: Sequence[Stock]
+    ) -> None:
+        say(f"warming up {variant.label}")
+        client = cluster.client(variant)
+        await self._heat(cluster, variant)
         ledger = Ledger(self._directory)
-        # Readers get the same from the page cache, whatever the durability.
-        kinds = list(steps_of(client, prefix, ledger, with_readers=variant.on_disk))
-        for topic in dict.fromkeys(topic for ways in kinds for topic in ways[0].topics):
+        writers = [ways for ways in writers_of(client, prefix, ledger) if ways]
+        readers = readers_of(client, stocks)
+        topics = [ways[0].topic for ways in writers]
+        for topic in topics:
             await cluster.create(topic, variant)
+        await asyncio.to_thread(os.sync)  # what came before must not keep the disk busy
+        kinds = (*writers, *readers)
         steps = [step for ways in kinds if (step := await self._fastest(variant, ways))]
         say(f"measuring {variant.label}")
         for _ in range(self._scale.repeats):
@@ -137,23 +174,22 @@ class _Measurer:
                 figures = await self._run(variant, step, RUN_S)
                 for column, figure in zip(step.columns, figures, strict=False):
                     self._comparison.add(variant, column, figure)
-            # Servers that have done only a part of the work would seem to need less.
-            if variant in self._comparison.figures and not self._has_given_up:
-                self._comparison.add(variant, MEMORY, servers_memory_bytes(self._directory) / 2**20)
             self._save()
         for topic, acknowledged in ledger.acknowledged.items():
             async with asyncio.timeout(_RUN_LIMIT_S):
                 stored = await cluster.stored(topic)
             if stored < acknowledged:
-                for column in (it for step in steps if topic in step.topics for it in step.columns):
+                for column in (it for step in steps if topic == step.topic for it in step.columns):
                     self._comparison.figures.get(variant, {}).pop(column, None)
                 self._note(
                     f"{variant.label}: {acknowledged} records of {topic} were acknowledged, but "
                     f"{stored} stored, so its figures are left out"
                 )
+        for topic in topics:
+            cluster.delete(topic)
 
     async def _fastest(self, variant: Variant, ways: Sequence[Step]) -> Step | None:
-        """Try all ways, and run the fastest one until it is steady. None if all fail.
+        """Try all ways, and run the fastest one until it is steady. None if none works.
 
         These runs are not published, so luck in a trial does not become a figure.
         """
@@ -174,7 +210,7 @@ class _Measurer:
             steady = is_steady(speeds[fastest])
             if steady or len(speeds[fastest]) >= _MOST_WARM_UP_RUNS:
                 if not steady:
-                    self._note(f"{variant.label}, {column.title}: still getting faster")
+                    self._note(f"{variant.label}, {column.title}: {STILL_FASTER}")
                 if fastest.name:
                     self._comparison.chosen.setdefault(variant, {})[column] = fastest.name
                 return fastest

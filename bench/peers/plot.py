@@ -10,7 +10,7 @@ from bench.peers.table import Best, best, show
 
 _PANELS_PER_ROW: Final = 2
 _PANEL_WIDTH: Final = 440
-_LABEL_WIDTH: Final = 150
+_LABEL_WIDTH: Final = 170
 _VALUE_WIDTH: Final = 90
 _BAR_STEP: Final = 20
 _BAR_HEIGHT: Final = 13
@@ -63,7 +63,7 @@ def draw(comparison: Comparison) -> str:
 def _legend() -> Iterator[str]:
     texts = {
         "disk": "on disk before the acknowledgement",
-        "memory": "in memory (default of the system)",
+        "memory": "without fsync (default of the system)",
     }
     for number, (kind, text) in enumerate(texts.items()):
         left = 10 + number * 260

@@ -1,14 +1,16 @@
 """quorumlog with its defaults."""
 
+import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
-from bench.failover import leader_of
+from bench.peers import single_batches
 from bench.peers.system import NODES, Client, Cluster, System, Variant, timed
-from examples.local_cluster import LocalCluster
+from bench.servers import killed_at_the_end
+from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, QuorumlogError, __version__
 from quorumlog.client.producing.producer import Producer
 
@@ -17,7 +19,7 @@ VARIANT: Final = Variant("quorumlog")
 
 @contextlib.asynccontextmanager
 async def run(directory: Path) -> AsyncIterator[Cluster]:
-    with LocalCluster(directory, NODES) as cluster:
+    with killed_at_the_end(LocalCluster(directory, NODES)) as cluster:
         async with AsyncClient(*cluster.servers) as client:
             yield _Quorumlog(cluster, client)
 
@@ -27,8 +29,8 @@ SYSTEM: Final = System(
     packages=["quorumlog"],
     version=lambda: __version__,
     clusters=[(run, [VARIANT])],
-    failovers={VARIANT: run},
-    notes=["Nodes and client have their default settings. On disk: at two of three nodes."],
+    failover=run,
+    notes=["Nodes and client have their default settings. Two of three nodes sync a record."],
 )
 
 
@@ -41,7 +43,6 @@ class _Quorumlog(Cluster):
     def client(self, variant: Variant) -> Client:
         return Client(
             send_many={"": timed(self._send_many)},
-            send_spread={"": timed(self._send_many)},
             send_each={"`produce` with a callback": timed(self._send_each)},
             send_one={"": self._send_one},
             read={"": timed(self._read)},
@@ -52,11 +53,28 @@ class _Quorumlog(Cluster):
         await self._client.create_topic(topic, partitions=1, replicas=NODES)
         self._producers[topic] = self._client.producer(topic)
 
+    async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
+        await self.create(topic, VARIANT)
+        if singly:
+            await self._client.offsets(topic)  # waits for the election
+            leader = await self._leader(topic)
+            await single_batches.fill(leader.listen, topic, [value] * count)
+        else:
+            await self._send_many(topic, value, count)
+
     async def stored(self, topic: str) -> int:
         return (await self._client.offsets(topic))[0].end
 
     async def leader(self, topic: str) -> Callable[[], None]:
-        return (await leader_of(self._cluster, self._client, topic)).kill
+        return (await self._leader(topic)).kill
+
+    async def _leader(self, topic: str) -> NodeProcess:
+        while True:
+            leader = (await self._client.describe_topic(topic)).partitions[0].leader
+            for node in (await self._client.cluster_status()).nodes:
+                if node.id == leader:
+                    return self._cluster.node_at(node.address)
+            await asyncio.sleep(0.05)
 
     async def _send_one(self, topic: str, value: bytes) -> float:
         await self._producers[topic].send(value)

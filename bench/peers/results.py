@@ -4,11 +4,14 @@ import datetime
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from bench.peers.steps import COLUMNS, Column
 from bench.peers.system import Variant
 from bench.report import machine, replace_text
+
+STILL_FASTER: Final = "still getting faster"
+"""A problem with these words has cost no figure."""
 
 
 def _today() -> str:
@@ -35,6 +38,10 @@ class Comparison:
 
     def add(self, variant: Variant, column: Column, figure: float) -> None:
         self.figures.setdefault(variant, {}).setdefault(column, []).append(figure)
+
+    @property
+    def has_failures(self) -> bool:
+        return any(STILL_FASTER not in problem for problem in self.problems)
 
     def forget(self, system: str) -> None:
         self.versions.pop(system, None)

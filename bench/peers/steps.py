@@ -1,31 +1,29 @@
 """The kinds of work, and the columns of figures that each of them gives."""
 
 import abc
-import asyncio
 import shutil
 import statistics
-import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.figures import percentile
 from bench.peers.system import Bulk, Client, Latencies, Single
 
-OFFERED_PER_S: Final = 1_000
-SPREAD_TOPICS: Final = 6
+RUN_S: Final = 3.0
+"""The least time of a measurement at full scale."""
 
 SMALL: Final = Random(0).randbytes(100)
 LARGE: Final = Random(0).randbytes(1024)
 
 _LEAST_RECORDS: Final = 100
-_MOST_BYTES: Final = 256 * 2**20
-"""Of one run. The number of runs is limited too, so this bounds the use of the disk."""
+_MARGIN: Final = 1.1
+"""A producer gets more records than fill its time, so that one call is usually enough."""
 
 _FREE_BYTES: Final = 4 * 2**30
 
@@ -43,25 +41,32 @@ class Column:
         return self.unit == "/s"
 
 
-PRODUCE_SMALL: Final = Column("produce 100 B", "/s")
-PRODUCE_LARGE: Final = Column("produce 1 KiB", "/s")
-PRODUCE_SPREAD: Final = Column(f"produce 1 KiB, {SPREAD_TOPICS} partitions", "/s")
-PRODUCE_EACH: Final = Column("produce one by one", "/s")
-CONSUME_SMALL: Final = Column("consume 100 B", "/s")
-CONSUME_LARGE: Final = Column("consume 1 KiB", "/s")
-CONSUME_EACH: Final = Column("consume one by one", "/s")
 SINGLE_P50: Final = Column("one record, p50", " ms")
 SINGLE_P99: Final = Column("one record, p99", " ms")
-OFFERED_P50: Final = Column(f"at {OFFERED_PER_S:,} records/s, p50", " ms")
-OFFERED_P99: Final = Column(f"at {OFFERED_PER_S:,} records/s, p99", " ms")
+PRODUCE_EACH: Final = Column("produce one by one", "/s")
+PRODUCE_LARGE: Final = Column("produce 1 KiB", "/s")
+REPLAY: Final = Column("consume one-record batches", "/s")
+CONSUME_LARGE: Final = Column("consume 1 KiB", "/s")
 OUTAGE: Final = Column("leader killed", " s")
-MEMORY: Final = Column("memory of three nodes", " MiB")
 
 COLUMNS: Final = (
-    *(PRODUCE_SMALL, PRODUCE_LARGE, PRODUCE_SPREAD, PRODUCE_EACH),
-    *(CONSUME_SMALL, CONSUME_LARGE, CONSUME_EACH),
-    *(SINGLE_P50, SINGLE_P99, OFFERED_P50, OFFERED_P99, OUTAGE, MEMORY),
+    *(SINGLE_P50, SINGLE_P99, PRODUCE_EACH, PRODUCE_LARGE),
+    *(REPLAY, CONSUME_LARGE, OUTAGE),
 )
+
+
+class Stock(NamedTuple):
+    """A topic for readers, which has the same records in every system."""
+
+    topic: str
+    value: bytes
+    records: int
+    singly: bool = False
+
+
+LARGE_STOCK: Final = Stock("stock-large", LARGE, 400_000)
+SINGLE_STOCK: Final = Stock("stock-single", SMALL, 200_000, singly=True)
+"""It is shorter, because it takes a request for each record to fill it."""
 
 
 class Ledger:
@@ -80,108 +85,102 @@ class Ledger:
 class Step(abc.ABC):
     """One kind of work in one way."""
 
-    def __init__(
-        self, columns: Sequence[Column], topics: Sequence[str], ledger: Ledger, name: str
-    ) -> None:
+    def __init__(self, columns: Sequence[Column], topic: str, name: str) -> None:
         self.columns = columns
-        self.topics = topics
+        self.topic = topic
         self.name = name
-        self._ledger = ledger
 
     @abc.abstractmethod
     async def run(self, seconds: float) -> Sequence[float]:
-        """Work for about this time. Returns a figure for each column."""
+        """Work for at least this time. Returns a figure for each column."""
 
     def speed(self, figures: Sequence[float]) -> float:
         """More is better."""
         return figures[0] if self.columns[0].more_is_better else 1 / figures[0]
 
 
-class _Rate(Step):
-    """The rate of the last run tells how many records fill the time of the next one."""
+class _Produce(Step):
+    """The rate of the last call tells how many records fill the time of the next one."""
 
     def __init__(
-        self,
-        columns: Sequence[Column],
-        topics: Sequence[str],
-        ledger: Ledger,
-        name: str,
-        way: Bulk,
-        *,
-        value: bytes,
-        reads: bool,
+        self, column: Column, topic: str, value: bytes, ledger: Ledger, name: str, way: Bulk
     ) -> None:
-        super().__init__(columns, topics, ledger, name)
-        self._way = way
+        super().__init__([column], topic, name)
         self._value = value
-        self._reads = reads
+        self._ledger = ledger
+        self._way = way
         self._rate = 0.0
 
     async def run(self, seconds: float) -> Sequence[float]:
-        if self._reads:
-            most = self._ledger.acknowledged[self.topics[0]]
-            if not most:
-                raise RuntimeError("no records were produced for it")
-        else:
-            most = _MOST_BYTES // len(self._value) // len(self.topics)
-        while True:
-            count = min(max(round(self._rate * seconds), _LEAST_RECORDS), most)
-            took_s = await self._once(count)
+        records, total_s = 0, 0.0
+        while total_s < seconds:
+            self._ledger.check_space()
+            wanted_s = _MARGIN * max(seconds - total_s, seconds / 4)
+            count = max(round(self._rate * wanted_s), _LEAST_RECORDS)
+            took_s = await _seconds_of(self._way, self.topic, self._value, count)
+            self._ledger.acknowledged[self.topic] += count
             self._rate = count / took_s
-            if took_s >= seconds / 2 or count == most:
-                return [self._rate * len(self.topics)] * len(self.columns)
-
-    async def _once(self, count: int) -> float:
-        self._ledger.check_space()
-        results = await asyncio.gather(*(self._way(it, self._value, count) for it in self.topics))
-        for topic, done in zip(self.topics, results, strict=True):
-            if done.records < count:
-                raise RuntimeError(f"only {done.records} of {count} records of {topic} arrived")
-            if not self._reads:
-                self._ledger.acknowledged[topic] += count
-        return max(done.seconds for done in results)
+            # A shorter call has only shown that the client needs more records.
+            if took_s >= seconds / 8:
+                records += count
+                total_s += took_s
+        return [records / total_s]
 
 
-class _Latency(Step):
-    def __init__(
-        self, columns: Sequence[Column], topic: str, ledger: Ledger, name: str, way: Latencies
-    ) -> None:
-        super().__init__(columns, [topic], ledger, name)
+class _Consume(Step):
+    """Reads the same records again until the time is over. A shorter run reads fewer of them."""
+
+    def __init__(self, column: Column, stock: Stock, name: str, way: Bulk) -> None:
+        super().__init__([column], stock.topic, name)
+        self._stock = stock
         self._way = way
 
     async def run(self, seconds: float) -> Sequence[float]:
-        topic = self.topics[0]
-        latencies_s = await self._way(topic, SMALL, seconds)
-        self._ledger.acknowledged[topic] += len(latencies_s)
+        count = max(1, round(self._stock.records * seconds / RUN_S))
+        records, total_s = 0, 0.0
+        while total_s < seconds:
+            total_s += await _seconds_of(self._way, self.topic, self._stock.value, count)
+            records += count
+        return [records / total_s]
+
+
+class _Latency(Step):
+    def __init__(self, topic: str, ledger: Ledger, name: str, way: Latencies) -> None:
+        super().__init__([SINGLE_P50, SINGLE_P99], topic, name)
+        self._ledger = ledger
+        self._way = way
+
+    async def run(self, seconds: float) -> Sequence[float]:
+        latencies_s = await self._way(self.topic, SMALL, seconds)
+        self._ledger.acknowledged[self.topic] += len(latencies_s)
         return [1000 * statistics.median(latencies_s), 1000 * percentile(latencies_s, 99)]
 
 
-def steps_of(
-    client: Client, prefix: str, ledger: Ledger, *, with_readers: bool
-) -> Iterator[list[Step]]:
-    """For each kind of work that the client does, a step for each way. Readers follow writers."""
-    small, large, each, single = (f"{prefix}-{it}" for it in ("small", "large", "each", "single"))
-    spread = [f"{prefix}-spread-{number}" for number in range(SPREAD_TOPICS)]
-    sends_alike, reads_alike = client.send_each is client.send_many, client.read_each is client.read
-    rates: list[tuple[list[Column], Mapping[str, Bulk], list[str], bytes, bool]] = [
-        ([PRODUCE_SMALL, *[PRODUCE_EACH] * sends_alike], client.send_many, [small], SMALL, False),
-        ([CONSUME_SMALL, *[CONSUME_EACH] * reads_alike], client.read, [small], SMALL, True),
-        ([CONSUME_EACH], {} if reads_alike else client.read_each, [small], SMALL, True),
-        ([PRODUCE_LARGE], client.send_many, [large], LARGE, False),
-        ([CONSUME_LARGE], client.read, [large], LARGE, True),
-        ([PRODUCE_SPREAD], client.send_spread, spread, LARGE, False),
-        ([PRODUCE_EACH], {} if sends_alike else client.send_each, [each], SMALL, False),
-    ]
-    for columns, ways, topics, value, reads in rates:
-        if ways and (with_readers or not reads):
-            step = partial(_Rate, columns, topics, ledger, value=value, reads=reads)
-            yield [step(name, way) for name, way in ways.items()]
-    for columns, own, measure in (
-        ([SINGLE_P50, SINGLE_P99], client.one_at_a_time, single_latencies),
-        ([OFFERED_P50, OFFERED_P99], client.on_schedule, offered_latencies),
+async def _seconds_of(way: Bulk, topic: str, value: bytes, count: int) -> float:
+    done = await way(topic, value, count)
+    if done.records < count:
+        raise RuntimeError(f"only {done.records} of {count} records of {topic} arrived")
+    return done.seconds
+
+
+def writers_of(client: Client, prefix: str, ledger: Ledger) -> Iterator[list[Step]]:
+    """For each kind of writing, a step for each of the client's ways. There may be none."""
+    timed = client.one_at_a_time or {
+        name: partial(single_latencies, send) for name, send in client.send_one.items()
+    }
+    yield [_Latency(f"{prefix}-single", ledger, *way) for way in timed.items()]
+    for column, topic, value, ways in (
+        (PRODUCE_EACH, f"{prefix}-each", SMALL, client.send_each),
+        (PRODUCE_LARGE, f"{prefix}-large", LARGE, client.send_many),
     ):
-        if timed := own or {name: partial(measure, it) for name, it in client.send_one.items()}:
-            yield [_Latency(columns, single, ledger, name, way) for name, way in timed.items()]
+        yield [_Produce(column, topic, value, ledger, *way) for way in ways.items()]
+
+
+def readers_of(client: Client, stocks: Sequence[Stock]) -> Iterator[list[Step]]:
+    """As :func:`writers_of`. ``stocks`` are those that the cluster has."""
+    for stock in stocks:
+        column, ways = (REPLAY, client.read_each) if stock.singly else (CONSUME_LARGE, client.read)
+        yield [_Consume(column, stock, *way) for way in ways.items()]
 
 
 async def single_latencies(send: Single, topic: str, value: bytes, seconds: float) -> list[float]:
@@ -191,40 +190,3 @@ async def single_latencies(send: Single, topic: str, value: bytes, seconds: floa
     while (started := time.perf_counter()) < deadline or not latencies_s:
         latencies_s.append(await send(topic, value) - started)
     return latencies_s
-
-
-async def offered_latencies(send: Single, topic: str, value: bytes, seconds: float) -> list[float]:
-    """Of records that are sent on a schedule, whatever the earlier ones take.
-
-    Each counts from the time at which it was due. So a stall of the server or of the client shows
-    in all records that it delays.
-    """
-    loop = asyncio.get_running_loop()
-    started = time.perf_counter()
-    count = max(1, round(seconds * OFFERED_PER_S))
-    schedule = [started + number / OFFERED_PER_S for number in range(1, count + 1)]
-    sends: list[asyncio.Future[float]] = []
-    stopped = threading.Event()
-
-    def begin() -> None:
-        if not stopped.is_set():
-            sends.append(asyncio.ensure_future(send(topic, value)))
-
-    try:
-        await asyncio.to_thread(_tick, schedule, partial(loop.call_soon_threadsafe, begin), stopped)
-        await asyncio.sleep(0)  # the last calls of begin may still be queued
-        acknowledged = await asyncio.gather(*sends)
-    finally:
-        stopped.set()
-        for each in sends:
-            each.cancel()
-    return [at - due for at, due in zip(acknowledged, schedule, strict=True)]
-
-
-def _tick(schedule: Sequence[float], call: Callable[[], object], stopped: threading.Event) -> None:
-    """In a thread, because the timers of an event loop are late by up to a millisecond."""
-    for due in schedule:
-        while (remaining_s := due - time.perf_counter()) > 0:
-            if stopped.wait(remaining_s):
-                return
-        call()

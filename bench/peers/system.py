@@ -17,8 +17,6 @@ START_LIMIT_S: Final = 60.0
 ANSWER_LIMIT_S: Final = 0.5
 """Clients that do not look for the new leader themselves send again after this time."""
 
-DEFAULTS: Final = "defaults"
-TUNED: Final = "tuned"
 PYTHON: Final = "Python"
 
 STEADY_GAIN: Final = 1.1
@@ -39,7 +37,7 @@ class Done(NamedTuple):
 
 
 Bulk = Callable[[str, bytes, int], Awaitable[Done]]
-"""Sends a value to a topic a number of times, or reads that many of its newest records."""
+"""Sends a value to a topic a number of times, or reads that many of its records."""
 
 Single = Callable[[str, bytes], Awaitable[float]]
 """Sends one record, again if necessary. Returns ``time.perf_counter()`` of the acknowledgement."""
@@ -56,38 +54,34 @@ class Client:
     """
 
     send_many: Mapping[str, Bulk] = field(default_factory=dict)
-    send_spread: Mapping[str, Bulk] = field(default_factory=dict)
-    """As ``send_many``, called for several topics at once."""
     send_each: Mapping[str, Bulk] = field(default_factory=dict)
-    """With a call and an answer for each record. If it is ``send_many``, that is measured once."""
+    """With a call and an answer for each record."""
     send_one: Mapping[str, Single] = field(default_factory=dict)
     one_at_a_time: Mapping[str, Latencies] = field(default_factory=dict)
-    on_schedule: Mapping[str, Latencies] = field(default_factory=dict)
-    """Where one of these two is empty, its latencies are taken with ``send_one``."""
+    """If this is empty, the latencies are taken with ``send_one``."""
     read: Mapping[str, Bulk] = field(default_factory=dict)
     """The program gets the bytes of each value."""
     read_each: Mapping[str, Bulk] = field(default_factory=dict)
-    """The program gets an object for each record. If it is ``read``, that is measured once."""
+    """The program gets an object for each record."""
 
 
 @dataclass(frozen=True)
 class Variant:
-    """A system with its durability, its settings and the language of its client."""
+    """A system with its durability and the language of its client."""
 
     system: str
     on_disk: bool = True
     """Whether a majority has a record on disk when it is acknowledged."""
-    settings: str = DEFAULTS
     language: str = PYTHON
 
     @property
     def place(self) -> str:
-        return "on disk" if self.on_disk else "in memory"
+        return "with fsync" if self.on_disk else "without fsync"
 
     @property
     def title(self) -> str:
         language = "" if self.language == PYTHON else f", {self.language}"
-        return f"{self.place}, {self.settings}{language}"
+        return f"{self.place}{language}"
 
     @property
     def label(self) -> str:
@@ -95,7 +89,7 @@ class Variant:
 
 
 class Cluster(abc.ABC):
-    """Three running nodes. All topics have one partition and three replicas."""
+    """Three running nodes. Topics have one partition and three replicas."""
 
     @abc.abstractmethod
     def client(self, variant: Variant) -> Client:
@@ -104,6 +98,13 @@ class Cluster(abc.ABC):
     @abc.abstractmethod
     async def create(self, topic: str, variant: Variant) -> None:
         """Return when the topic accepts records."""
+
+    @abc.abstractmethod
+    async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
+        """Create a topic for readers. ``singly``: each record gets a batch of its own."""
+
+    def delete(self, topic: str) -> None:  # noqa: B027  # optional
+        """Free the disk space of a topic. Only a cluster with many variants needs to."""
 
     @abc.abstractmethod
     async def stored(self, topic: str) -> int:
@@ -132,8 +133,9 @@ class System:
     version: Callable[[], str]
     """Of the servers. Raises Missing."""
     clusters: Sequence[tuple[Run, Sequence[Variant]]]
-    """Variants in memory come last: the kernel writes their data later, at the cost of others."""
-    failovers: Mapping[Variant, Run]
+    """Variants without fsync come last: the kernel writes their data later, at a cost to others."""
+    failover: Run
+    """The cluster whose leader is killed."""
     notes: Sequence[str] = ()
     """For readers of the table: durability, and the settings of the servers."""
 

@@ -4,7 +4,7 @@
 figures for RESULTS.md in this folder.
 
 A *column* is one kind of figure, such as the rate of producing 1 KiB; the tables show it as a row.
-A *variant* is a system with one durability, one set of settings and one client.
+A *variant* is a system with one durability and one client.
 """
 
 import statistics
@@ -13,30 +13,11 @@ from typing import Final, NamedTuple
 
 from bench.figures import three_digits
 from bench.markdown import markdown_list, markdown_table
-from bench.peers import steps
-from bench.peers.measure import RUN_S
 from bench.peers.results import Comparison
-from bench.peers.steps import COLUMNS, Column
+from bench.peers.steps import COLUMNS, RUN_S, Column
 from bench.peers.system import PYTHON, System, Variant
 
 BEST_TITLE: Final = "best figure"
-
-_LEGEND: Final = (
-    "A record is acknowledged when it is on the disks of a majority, and the best such figure of a "
-    "row is bold. *In memory* means without fsync, the default of these systems. Clients run in "
-    "Python unless the cell names another language."
-)
-_METHOD: Final = (
-    "One cluster of three nodes runs at a time, with one partition and no compression. A warm-up "
-    "chooses each client's fastest settings. Each round then measures a figure for about "
-    f"{RUN_S:g} s, so these are bursts.",
-    "*Produce* ends with the last acknowledgement, and *consume* reads from the page cache. *One "
-    "by one* has a call or an object for each record of 100 B.",
-    "*One record* is sent when the previous one is acknowledged. *At a rate*, latency counts from "
-    "when a record was due, so there is no coordinated omission.",
-    "*Leader killed* is the time from `kill -9` to the next acknowledgement. *Memory* excludes the "
-    "page cache.",
-)
 
 
 class Best(NamedTuple):
@@ -49,7 +30,7 @@ class Best(NamedTuple):
 def best(
     comparison: Comparison, system: str, column: Column, *, on_disk: bool = True, language: str = ""
 ) -> Best | None:
-    """Over all settings, and over all clients unless ``language`` names one."""
+    """Over all clients, unless ``language`` names one."""
     medians = [
         Best(statistics.median(figures[column]), variant)
         for variant, figures in comparison.figures.items()
@@ -65,14 +46,15 @@ def show(figure: float, column: Column) -> str:
 
 
 def render(comparison: Comparison, systems: Sequence[System]) -> str:
-    """The line about the machine, the best figures and the method."""
+    """The line about the machine, the best figures, and what went wrong."""
+    versions = ", ".join(f"{name} {version}" for name, version in comparison.versions.items())
     parts = [
-        f"{comparison.machine}. `make bench ONLY=peers` on {comparison.date}. Medians of "
-        f"{comparison.rounds} rounds.\n",
+        f"{versions}; {comparison.machine}. Medians of {comparison.rounds} runs of at least "
+        f"{RUN_S:g} s, on {comparison.date}.\n",
         _best_table(comparison, systems),
-        f"{_LEGEND}\n",
-        markdown_list([*_METHOD, *(f"{problem}." for problem in comparison.problems)]),
     ]
+    if comparison.problems:
+        parts.append(markdown_list([f"{problem}." for problem in comparison.problems]))
     return "\n".join(parts)
 
 
@@ -83,25 +65,6 @@ def details(comparison: Comparison, systems: Sequence[System]) -> str:
         if any(variant.system == system.name for variant in comparison.figures):
             parts += _section(comparison, system)
     return "\n".join(parts)
-
-
-def ratios(comparison: Comparison, ours: str) -> str:
-    """Our figures as multiples of the best of each peer from Python, for the terminal."""
-    lines = []
-    for column in COLUMNS:
-        bests = {
-            name: best(comparison, name, column, language=PYTHON) for name in comparison.versions
-        }
-        our_best = bests.pop(ours, None)
-        if our_best is None:
-            continue
-        multiples = [
-            f"{our_best.figure / theirs.figure:.2f} x {name}"
-            for name, theirs in bests.items()
-            if theirs is not None
-        ]
-        lines.append(f"{column.title}, from Python: {', '.join(multiples)}\n")
-    return "".join(lines)
 
 
 def _best_of(candidates: Sequence[Best], column: Column) -> Best | None:
@@ -130,7 +93,7 @@ def _was_measured(comparison: Comparison, system: str, on_disk: bool) -> bool:
 
 
 def _best_table(comparison: Comparison, systems: Sequence[System]) -> str:
-    """All best figures: first those of each system on disk, and then those in memory."""
+    """All best figures: first those of each system with fsync, and then those without."""
     kinds = [
         (system.name, on_disk)
         for on_disk in (True, False)
@@ -147,7 +110,7 @@ def _best_table(comparison: Comparison, systems: Sequence[System]) -> str:
                 for figure in bests
             ]
             rows.append([column.title, *cells])
-    titles = [name if on_disk else f"{name}, in memory" for name, on_disk in kinds]
+    titles = [name if on_disk else f"{name} without fsync" for name, on_disk in kinds]
     return markdown_table([BEST_TITLE, *titles], rows)
 
 
@@ -161,8 +124,7 @@ def _full_cell(comparison: Comparison, column: Column, shown: Best, winners: Seq
     """The figure, and beside that of a client in another language the best one from Python."""
     cell = _bold_if_winner(column, shown, winners)
     variant = shown.variant
-    # Memory is that of the servers, whatever the client.
-    if variant.language == PYTHON or column == steps.MEMORY:
+    if variant.language == PYTHON:
         return cell
     python = best(comparison, variant.system, column, on_disk=variant.on_disk, language=PYTHON)
     beside = f"; Python: {show(python.figure, column)}" if python else ""

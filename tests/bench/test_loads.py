@@ -1,8 +1,6 @@
 """The steady loads and Kafka's tools: what counts, what is saved, and what is published."""
 
 import contextlib
-import json
-import statistics
 import sys
 from dataclasses import replace
 from unittest.mock import AsyncMock
@@ -10,12 +8,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bench.loads import __main__ as command
-from bench.loads import compressed, steady, tables, traffic
-from bench.loads.compressed import ToolFigures
+from bench.loads import steady, tables, tools, traffic
 from bench.loads.measure import measure
 from bench.loads.results import Result, Results
 from bench.loads.steady import SteadyFigures, SteadyLoad
-from bench.loads.systems import JETSTREAM, KAFKA, NATIVE, PORT, Nodes
+from bench.loads.systems import JETSTREAM, KAFKA, KAFKA_DEFAULT, NATIVE, PORT, Nodes
+from bench.loads.tools import ToolFigures
 from bench.loads.traffic import PROBE, Schedule, Times, Traffic, TrafficFailed
 from bench.servers import ServerFailed
 from support.benchmark_pages import copy_pages, section_of
@@ -86,7 +84,7 @@ def test_a_value_has_its_number_and_a_changed_one_is_refused():
 
 
 @pytest.mark.parametrize(
-    ("share", "is_carried", "seconds"), [(1, True, 20), (0.9, False, 20), (0.5, False, 7)]
+    ("share", "is_carried", "seconds"), [(1, True, 22), (0.9, False, 24.5), (0.5, False, 10)]
 )
 async def test_a_load_is_carried_only_at_its_rate_and_ends_when_the_group_is_far_behind(
     clock, tmp_path, monkeypatch, share, is_carried, seconds
@@ -110,16 +108,25 @@ async def test_a_load_is_carried_only_at_its_rate_and_ends_when_the_group_is_far
 
     monkeypatch.setattr(steady, "connected", connected)
     monkeypatch.setattr(steady, "settle", AsyncMock())
-    figures = await steady.measure(SteadyLoad(100, 1, seconds=20), Idle(tmp_path), None, None)
+    began_s = clock.now_s
+    figures = await steady.measure(SteadyLoad(100, 1, seconds=20), Idle(tmp_path), NATIVE, None)
     assert figures.is_carried == is_carried
-    assert figures.seconds == pytest.approx(seconds, abs=0.2)
+    assert clock.now_s - began_s == pytest.approx(seconds, abs=0.2)
     assert figures.delivered_per_s == pytest.approx(100 * share, abs=1)
 
 
-def test_the_events_are_json_of_about_225_bytes():
-    events = compressed.events(500)
-    assert len({json.loads(event)["event_id"] for event in events}) == 500
-    assert statistics.mean(map(len, events)) == pytest.approx(225, abs=5)
+async def test_each_system_gets_the_same_records_and_is_read_for_the_whole_time(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(tools, "settle", AsyncMock())
+    fake, nodes = AsyncMock(), AsyncMock(directory=tmp_path)
+    fake.produce.side_effect = [1, 30, 10, 20]
+    fake.consume.return_value = 400_000
+    figures = await tools.measure(tools.LOAD, nodes, KAFKA_DEFAULT, fake)
+    assert figures == ToolFigures(400_000, produced_per_s=20, consumed_per_s=400_000)
+    assert sum(call.args[-1] for call in fake.produce.await_args_list) == 400_000
+    assert fake.consume.await_count == 1 + 3 * 3
+    assert nodes.create.await_args.kwargs == {"on_disk": False}
 
 
 def test_the_rate_of_the_producer_is_that_of_its_summary_if_all_records_were_sent():
@@ -128,9 +135,9 @@ def test_the_rate_of_the_producer_is_that_of_its_summary_if_all_records_were_sen
         "1000 records sent, 190.5 records/sec (0.19 MB/sec), 3.00 ms avg latency, 9.00 ms max "
         "latency, 3 ms 50th, 5 ms 95th, 8 ms 99th, 9 ms 99.9th.\n"
     )
-    assert compressed.produced_per_s(output, 1000) == 190.5
+    assert tools.produced_per_s(output, 1000) == 190.5
     with pytest.raises(ValueError, match="has not sent 1,001 records"):
-        compressed.produced_per_s(output, 1001)
+        tools.produced_per_s(output, 1001)
 
 
 def test_the_rate_of_the_consumer_leaves_out_the_join_and_needs_all_records():
@@ -138,32 +145,30 @@ def test_the_rate_of_the_consumer_leaves_out_the_join_and_needs_all_records():
         "start.time, end.time, data.consumed.in.nMsg, nMsg.sec, fetch.nMsg.sec\n"
         "a warning\n"
         "2026-01-01 10:00:00:000, 2026-01-01 10:00:04:000, 1000, 250.0, 2000.0\n"
-        "consumer-metrics:incoming-byte-total:{client-id=perf-consumer-client}   : 51234.000\n"
-        "consumer-node-metrics:incoming-byte-total:{client-id=a, node-id=node-1} : 17.000\n"
     )
-    assert compressed.consumed(output, 1000) == (2000, 51234)
+    assert tools.consumed_per_s(output, 1000) == 2000
     with pytest.raises(ValueError, match="has read 1,000 of 1,001 records"):
-        compressed.consumed(output, 1001)
+        tools.consumed_per_s(output, 1001)
     with pytest.raises(ValueError, match="no figures"):
-        compressed.consumed("", 1000)
+        tools.consumed_per_s("", 1000)
 
 
 def carried(p50_ms, p99_ms, cores=1.0):
-    return SteadyFigures(60, 2000, 2000, cores, 0.2, True, p50_ms, p99_ms, p50_ms, p99_ms)
+    return SteadyFigures(2000, cores, 0.2, 300, True, p50_ms, p99_ms, p50_ms, p99_ms)
 
 
 @pytest.fixture
 def results(tmp_path):
     results = Results(tmp_path / "loads.json")
-    overloaded = SteadyFigures(9, 4500, 4321, 1.7, 0.2, is_carried=False)
+    overloaded = SteadyFigures(4321, 1.7, 0.2, 300, is_carried=False)
     for system, load, ended, outcome in [
         (NATIVE, steady.ONE_PARTITION, "10:00", {"steady": carried(4, 30, cores=0.5)}),
         (NATIVE, steady.MANY_PARTITIONS, "11:30", {"steady": carried(7, 40, cores=1.1)}),
         (NATIVE, steady.HIGH_RATE, "10:02", {"steady": overloaded}),
         (KAFKA, steady.ONE_PARTITION, "09:00", {"steady": carried(6, 20)}),
         (KAFKA, steady.HIGH_RATE, "09:02", {"problem": "TrafficFailed: a record was refused"}),
-        (PORT, compressed.DEFAULTS, "10:05", {"tools": ToolFigures(9, 300, 500, 130, 100)}),
-        (KAFKA, compressed.DEFAULTS, "09:05", {"tools": ToolFigures(9, 200, 1000, 100, 100)}),
+        (PORT, tools.LOAD, "10:05", {"tools": ToolFigures(9, 300, 500)}),
+        (KAFKA, tools.LOAD, "09:05", {"tools": ToolFigures(9, 200, 1000)}),
     ]:
         when = {"ended": f"2026-01-01 {ended}", "machine": "a machine"}
         results.add(Result(system.name, load.name, "1.0", "client 2.0", **outcome, **when))
@@ -171,52 +176,24 @@ def results(tmp_path):
 
 
 def test_the_page_says_what_was_measured_when(results):
-    assert tables.steady_report(results).text.splitlines()[-3:] == [
+    assert tables.reports(results)["steady"].text.splitlines()[-3:] == [
         "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01.",
         "- Kafka: 1.0, with client 2.0; a machine; 2026-01-01.",
         "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01: "
         "`TrafficFailed: a record was refused`",
     ]
     results.add(replace(results.get(NATIVE.name, steady.HIGH_RATE.name), version="1.1"))
-    assert "- quorumlog (10,000/s, 100 partitions): 1.1, " in tables.steady_report(results).text
+    assert "- quorumlog (10,000/s, 100 partitions): 1.1, " in tables.reports(results)["steady"].text
 
 
-def test_the_terminal_says_which_goals_are_missed(results):
-    goals = tables.steady_report(results).goals + tables.compressed_report(results).goals
-    assert [line for line in goals.splitlines() if not line.startswith("- met: ")] == [
-        "- MISSED: quorumlog, CPU time, 100 partitions against 1: 2.20 x (goal: at most 2 x)",
-        "- MISSED: quorumlog, 10,000/s, 100 partitions: 4,320/s (goal: carried)",
-        "- MISSED: 1 KiB, the tools' defaults, consume: 0.50 x (goal: at least 1 x)",
-        "- MISSED: 1 KiB, the tools' defaults, bytes on disk: 1.30 x (goal: at most 1.2 x)",
-    ]
-
-
-def test_the_goals_against_jetstream_and_on_the_slow_disk_have_their_own_limits(tmp_path):
-    results = Results(tmp_path / "loads.json")
-    for system, load, figures in [
-        (NATIVE, steady.HIGH_RATE, carried(40, 300)),
-        (JETSTREAM, steady.HIGH_RATE, carried(100, 500)),
-        (NATIVE, steady.LOW_RATE, carried(3, 9, cores=0.4)),
-        (JETSTREAM, steady.LOW_RATE, carried(3, 9, cores=0.5)),
-        (NATIVE, steady.SLOW_DISK_BASELINE, carried(20, 90)),
-        (NATIVE, steady.SLOW_DISK, carried(70, 90)),
-    ]:
-        results.add(Result(system.name, load.name, steady=figures))
-    goals = tables.steady_report(results).goals.replace("quorumlog, ", "").splitlines()
-    slow = "slow disk, 1,000 partitions against 100: 3.50 x (goal: at most 3 x)"
-    assert goals == [
-        "- met: p50 to delivery, 10,000/s against JetStream: 0.40 x (goal: at most 0.5 x)",
-        "- MISSED: p99 to delivery, 10,000/s against JetStream: 0.60 x (goal: at most 0.5 x)",
-        "- met: CPU time, 200/s against JetStream: 0.80 x (goal: at most 1 x)",
-        f"- MISSED: p50 to acknowledgement, {slow}",
-        f"- MISSED: p50 to delivery, {slow}",
-        "- met: 10,000/s, 100 partitions, slow disk: 2,000/s (goal: carried)",
-        "- met: 10,000/s, 1,000 partitions, slow disk: 2,000/s (goal: carried)",
-    ]
+def test_a_table_with_a_failed_load_says_so(results):
+    failures = {place: report.has_failures for place, report in tables.reports(results).items()}
+    assert failures == {"steady": True, "tools": False}
 
 
 def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, results, monkeypatch):
     results.add(replace(results.get(KAFKA.name, steady.ONE_PARTITION.name), steady=carried(3, 20)))
+    results.add(Result(KAFKA_DEFAULT.name, steady.ONE_PARTITION.name, steady=carried(2, 20)))
     failed = results.get(KAFKA.name, steady.HIGH_RATE.name)
     results.add(replace(failed, load=steady.MANY_PARTITIONS.name))
     overloaded = results.get(NATIVE.name, steady.HIGH_RATE.name)
@@ -225,10 +202,10 @@ def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, result
     monkeypatch.setattr(sys, "argv", ["loads", "--results", "loads.json"])
     command.main()
     quoted = section_of(tmp_path / "README.md", "summary")
-    assert "2,000/s, 1 partition | 4.00 ms | **3.00 ms** |  |" in quoted
-    assert "2,000/s, 100 partitions | not carried | failed |  |" in quoted
-    tools = section_of(tmp_path / "docs/benchmarks.md", "compressed")
-    assert "| 1 KiB, the tools' defaults | Kafka | 9 | 200/s | 1,000/s | 100 B | 100 B |" in tools
+    assert "2,000/s, 1 partition | 4.00 ms | **3.00 ms** | 2.00 ms |" in quoted
+    assert "2,000/s, 100 partitions | not carried: 4,320/s | failed |  |" in quoted
+    table = section_of(tmp_path / "docs/benchmarks.md", "tools")
+    assert "| 1 KiB, the tools' defaults | Kafka | 9 | 200/s | 1,000/s |" in table
 
 
 def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results):
@@ -244,15 +221,14 @@ def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results)
         raise ServerFailed("not\ninstalled")
 
     systems = [replace(JETSTREAM, version=missing), replace(NATIVE, run=run)]
-    loads = [compressed.DEFAULTS, steady.HIGH_RATE, steady.LOW_RATE]
-    measure(systems, loads, tmp_path, results)
+    loads = [steady.HIGH_RATE, steady.LOW_RATE]
+    measure([(system, load) for system in systems for load in loads], tmp_path, results)
     saved = Results(tmp_path / "loads.json")
-    assert [saved.get(it.name, load.name).problem for it in systems for load in loads[1:]] == [
+    assert [saved.get(it.name, load.name).problem for it in systems for load in loads] == [
         *["ServerFailed: not installed"] * 2,
-        "ServerFailed: no steady-10000x100",
-        "ServerFailed: no steady-200x100",
+        "ServerFailed: no native-10000x100",
+        "ServerFailed: no native-200x100",
     ]
-    assert saved.get(NATIVE.name, compressed.DEFAULTS.name) is None
     assert saved.get(NATIVE.name, steady.ONE_PARTITION.name).steady == carried(4, 30, cores=0.5)
 
 
@@ -261,7 +237,7 @@ def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results)
 def test_every_record_of_a_small_load_arrives_at_the_group(tmp_path, system):
     load = SteadyLoad(records_per_s=50, partitions=3, seconds=0.5, on_slow_disk=True)
     results = Results(tmp_path / "loads.json")
-    measure([system], [load], tmp_path, results)
+    measure([(system, load)], tmp_path, results)
     result = results.get(system.name, load.name)
     assert result.problem == "", "a record that is refused or lost is a problem"
     assert result.steady is not None

@@ -21,14 +21,15 @@ from bench.peers.kafka import first_error, java_version
 from bench.peers.measure import compare
 from bench.peers.processes import servers_memory_bytes
 from bench.peers.results import Comparison
-from bench.peers.system import TUNED, Client, Cluster, Done, Missing, System, Variant, is_steady
+from bench.peers.system import Client, Cluster, Done, Missing, System, Variant, is_steady
 from bench.report import publish
 from bench.servers import ServerFailed
 from support.benchmark_pages import ROOT, copy_pages, number_in, section_of, tables_of
 
 ROUNDS = 3
 SCALE = Scale(repeats=ROUNDS, factor=0.001)
-RATES = {steps.PRODUCE_SMALL, steps.PRODUCE_LARGE, steps.CONSUME_SMALL, steps.CONSUME_LARGE}
+READS = {steps.REPLAY, steps.CONSUME_LARGE}
+RATES = {steps.PRODUCE_EACH, steps.PRODUCE_LARGE, *READS}
 
 
 @pytest.fixture(autouse=True)
@@ -41,6 +42,7 @@ class FakeCluster(Cluster):
 
     def __init__(self, ways=None, loses_in="nothing"):
         self.records = Counter()
+        self.reads = []
         self.kills = 0
         self._ways = ways or {"": lambda topic: 1000}
         self._loses_in = loses_in
@@ -59,13 +61,23 @@ class FakeCluster(Cluster):
             return time.perf_counter()
 
         async def read(topic, value, count):
-            return Done(count, count / 5000)
+            self.reads.append((topic, count))
+            return Done(min(count, self.records[topic]), count / 500_000)
 
         many = {name: sender(rate) for name, rate in self._ways.items()}
-        return Client(send_many=many, send_each=many, send_one={"": send_one}, read={"": read})
+        return Client(
+            send_many=many,
+            send_each=many,
+            send_one={"": send_one},
+            read={"": read},
+            read_each={"": read},
+        )
 
     async def create(self, topic, variant):
         self.records[topic] = 0
+
+    async def fill(self, topic, value, count, *, singly):
+        self.records[topic] = count
 
     async def stored(self, topic):
         return self.records[topic] - topic.endswith(self._loses_in)
@@ -87,7 +99,7 @@ def system_of(name, cluster, *, fails_at_start=(), on_disk=True):
         yield cluster
 
     variant = Variant(name, on_disk)
-    return System(name, [], lambda: "1.0", [(run, [variant])], {variant: run})
+    return System(name, [], lambda: "1.0", [(run, [variant])], run)
 
 
 def compared(directory, *systems):
@@ -104,17 +116,33 @@ def test_each_figure_has_all_rounds_and_each_round_kills_a_leader(tmp_path):
     cluster = FakeCluster()
     comparison = compared(tmp_path, system_of("a", cluster))
     figures = comparison.figures[Variant("a")]
-    assert set(steps.COLUMNS) - set(figures) == {steps.PRODUCE_SPREAD, steps.CONSUME_EACH}
+    assert set(figures) == set(steps.COLUMNS)
     assert {len(rounds) for rounds in figures.values()} == {ROUNDS}
     assert figures[steps.PRODUCE_EACH] == pytest.approx([1000] * ROUNDS)
     assert cluster.kills == ROUNDS
-    assert failures_of(comparison) == []
+    assert not comparison.has_failures
+
+
+async def test_a_reader_gets_its_whole_stock_again_until_the_time_is_over():
+    cluster, stock = FakeCluster(), steps.LARGE_STOCK
+    cluster.records[stock.topic] = stock.records
+    [[step]] = steps.readers_of(cluster.client(None), [stock])
+    assert await step.run(steps.RUN_S) == [pytest.approx(500_000)]
+    assert cluster.reads == [(stock.topic, 400_000)] * 4
+
+
+async def test_a_producer_sends_for_the_whole_time_even_if_it_becomes_faster():
+    cluster = FakeCluster({"": rates_in_order(1000, 2000)})
+    _, _, [step] = steps.writers_of(cluster.client(None), "v", steps.Ledger(ROOT))
+    [rate] = await step.run(steps.RUN_S)
+    calibration = 100
+    assert (cluster.records[step.topic] - calibration) / rate >= steps.RUN_S
 
 
 def test_readers_are_measured_only_on_disk(tmp_path):
     comparison = compared(tmp_path, system_of("a", FakeCluster(), on_disk=False))
     figures = comparison.figures[Variant("a", on_disk=False)]
-    assert RATES & set(figures) == {steps.PRODUCE_SMALL, steps.PRODUCE_LARGE}
+    assert RATES & set(figures) == RATES - READS
 
 
 def rates_in_order(*rates):
@@ -139,7 +167,7 @@ def test_the_fastest_way_is_measured_when_it_is_steady_and_no_trial_is_published
 def test_a_rate_that_does_not_become_steady_is_named(tmp_path):
     ways = {"": rates_in_order(*(2**power for power in range(12)))}
     comparison = compared(tmp_path, system_of("a", FakeCluster(ways)))
-    assert "a, on disk, defaults, produce 1 KiB: still getting faster" in comparison.problems
+    assert "a, with fsync, produce 1 KiB: still getting faster" in comparison.problems
 
 
 @pytest.mark.parametrize(
@@ -159,12 +187,13 @@ def test_ways_that_fail_cost_only_their_own_figures(tmp_path):
     ways = {f"way {number}": fails_for_large for number in range(5)}
     comparison = compared(tmp_path, system_of("a", FakeCluster(ways)))
     figures = comparison.figures[Variant("a")]
-    assert RATES & set(figures) == {steps.PRODUCE_SMALL, steps.CONSUME_SMALL}
+    assert RATES & set(figures) == RATES - {steps.PRODUCE_LARGE}
     assert len(figures[steps.SINGLE_P50]) == ROUNDS
-    assert failures_of(comparison)[-2:] == [
-        "a, on disk, defaults, produce 1 KiB way 4 failed: OSError: too large",
-        "a, on disk, defaults, consume 1 KiB failed: RuntimeError: no records were produced for it",
-    ]
+    assert (
+        failures_of(comparison)[-1]
+        == "a, with fsync, produce 1 KiB way 4 failed: OSError: too large"
+    )
+    assert comparison.has_failures
 
 
 def test_a_figure_that_fails_in_one_round_is_measured_in_the_next(tmp_path):
@@ -182,23 +211,20 @@ def test_a_cluster_that_hangs_is_given_up(tmp_path, monkeypatch):
     monkeypatch.setattr(measure, "_RUN_LIMIT_S", 1e-9)
     monkeypatch.setattr(measure, "_MOST_LOST_S", 1e-9)
     system = system_of("a", Hanging())
-    clusters = [(system.clusters[0][0], [Variant("a"), Variant("a", settings=TUNED)])]
-    comparison = compared(tmp_path, replace(system, clusters=clusters, failovers={}))
+    clusters = [(system.clusters[0][0], [Variant("a"), Variant("a", language="Go")])]
+    comparison = compared(tmp_path, replace(system, clusters=clusters))
     assert comparison.figures == {}
-    assert comparison.problems == [
-        "a, on disk, defaults, produce 100 B failed: TimeoutError:",
-        "a, on disk, tuned: left out after these failures",
+    assert comparison.problems[:2] == [
+        "a, with fsync, produce 1 KiB failed: TimeoutError:",
+        "a, with fsync, Go: left out after these failures",
     ]
 
 
 def test_figures_with_lost_records_are_left_out(tmp_path):
     comparison = compared(tmp_path, system_of("a", FakeCluster(loses_in="large")))
-    assert RATES & set(comparison.figures[Variant("a")]) == {
-        steps.PRODUCE_SMALL,
-        steps.CONSUME_SMALL,
-    }
+    assert RATES & set(comparison.figures[Variant("a")]) == RATES - {steps.PRODUCE_LARGE}
     assert failures_of(comparison) == [
-        "a, on disk, defaults: 600 records of v0-large were acknowledged, but 599 stored, so its "
+        "a, with fsync: 600 records of v0-large were acknowledged, but 599 stored, so its "
         "figures are left out"
     ]
 
@@ -220,13 +246,13 @@ def test_systems_that_are_missing_or_do_not_start_are_named_and_the_rest_is_meas
     lines = table.render(comparison, systems).splitlines()
     failure = "failed: ServerFailed: n1 ended with 1: no memory."
     assert "- a is missing here: there is no program a." in lines
-    assert f"- b, on disk, defaults {failure}" in lines
-    assert f"- b, on disk, defaults, leader killed, round 2 {failure}" in lines
+    assert f"- b, with fsync {failure}" in lines
+    assert f"- b, with fsync, leader killed, round 2 {failure}" in lines
 
 
 def test_without_a_figure_there_is_no_table(tmp_path):
     system = system_of("a", FakeCluster(), fails_at_start=range(9))
-    with pytest.raises(RuntimeError, match="no system could be measured: a, on disk, defaults fai"):
+    with pytest.raises(RuntimeError, match="no system could be measured: a, with fsync fai"):
         report_of(compared(tmp_path, system))
 
 
@@ -236,26 +262,11 @@ def test_each_round_is_in_the_file_before_the_next_begins(tmp_path):
     def save():
         comparison.save(path)
         figures = Comparison.load(path).figures.get(Variant("a"), {})
-        rounds.append([len(figures.get(it, [])) for it in (steps.PRODUCE_SMALL, steps.OUTAGE)])
+        rounds.append([len(figures.get(it, [])) for it in (steps.PRODUCE_EACH, steps.OUTAGE)])
 
     compare([system_of("a", FakeCluster())], tmp_path, SCALE, comparison, save)
     assert all(it in rounds for it in ([1, 0], [2, 0], [3, 0], [3, 1], [3, 2], [3, 3]))
     assert Comparison.load(path) == comparison
-
-
-async def test_a_stall_counts_in_all_records_that_were_due_meanwhile():
-    count, acknowledged = 20, asyncio.get_running_loop().create_future()
-    sent = itertools.count(1)
-
-    async def send(topic, value):
-        if next(sent) == count:
-            acknowledged.set_result(time.perf_counter())
-        return await acknowledged
-
-    latencies = await steps.offered_latencies(send, "t", b"", count / steps.OFFERED_PER_S)
-    gaps = [earlier - later for earlier, later in itertools.pairwise(latencies)]
-    assert gaps == pytest.approx([1 / steps.OFFERED_PER_S] * (count - 1), abs=1e-6)
-    assert latencies[-1] >= 0
 
 
 def test_memory_is_that_of_the_children_that_name_the_directory(tmp_path):
@@ -271,14 +282,13 @@ def test_memory_is_that_of_the_children_that_name_the_directory(tmp_path):
 
 @pytest.fixture
 def comparison():
-    """Kafka's best rate is in Java, and its best latency with the defaults."""
+    """Kafka's best rate is in Java, and its best latency in Python."""
     kafka = Variant("Kafka")
-    python, java = replace(kafka, settings=TUNED), replace(kafka, settings=TUNED, language="Java")
+    java = replace(kafka, language="Java")
     columns = (steps.PRODUCE_LARGE, steps.SINGLE_P50, steps.PRODUCE_EACH, steps.OUTAGE)
     figures = {
         Variant("quorumlog"): ([80_000, 83_058, 90_000], [1.5] * 3, [100] * 3, [0.4] * 3),
-        kafka: ([16_000, 17_000, 99_000], [1.2] * 3, [100] * 3, [8] * 3),
-        python: ([40_000] * 3, [4.0] * 3, [200] * 3, [2.5] * 3),
+        kafka: ([16_000, 40_000, 99_000], [1.2] * 3, [200] * 3, [2.5] * 3),
         java: ([52_000] * 3, [5.0] * 3, [150] * 3, [9] * 3),
         replace(kafka, on_disk=False): ([95_000] * 3, [0.5] * 3, [300] * 3, [9] * 3),
     }
@@ -293,17 +303,13 @@ def comparison():
 def test_the_first_table_has_the_best_median_of_each_system_and_durability(comparison):
     lines = table.render(comparison, SYSTEMS).splitlines()
     assert lines[2:7] == [
-        "| best figure | quorumlog | Kafka | Kafka, in memory |",
+        "| best figure | quorumlog | Kafka | Kafka without fsync |",
         "|---|---|---|---|",
-        "| produce 1 KiB | **83,100/s** | 52,000/s (Java; Python: 40,000/s) | 95,000/s |",
-        "| produce one by one | 100/s | **200/s** | 300/s |",
         "| one record, p50 | 1.50 ms | **1.20 ms** | 0.50 ms |",
+        "| produce one by one | 100/s | **200/s** | 300/s |",
+        "| produce 1 KiB | **83,100/s** | 52,000/s (Java; Python: 40,000/s) | 95,000/s |",
     ]
     assert "| produce 1 KiB | 83,100/s (80,000 to 90,000) |" in table.details(comparison, SYSTEMS)
-
-
-def test_the_ratios_for_the_terminal_compare_clients_in_python_on_disk(comparison):
-    assert "produce 1 KiB, from Python: 2.08 x Kafka\n" in report_of(comparison).goals
 
 
 def test_the_plot_has_a_bar_for_each_best_figure_in_both_colour_schemes(comparison):
@@ -327,16 +333,16 @@ def check_readme(root):
     [(_, quoted)] = tables_of(summary.replace("**", ""))
     details = {section.split()[0]: next(tables_of(section))[1] for section in sections}
     for (row, title), cell in bests.items():
-        system, _, place = title.partition(", ")
+        system, _, place = title.partition(" ")
         medians = [
             number_in(it)
             for (what, variant), it in details[system].items()
-            if it and what == row and variant.startswith(place or "on disk")
+            if it and what == row and variant.startswith(place or "with fsync")
         ]
         choose = max if "/s" in cell else min
         assert (number_in(cell) if cell else None) == choose(medians, default=None), (row, title)
-        if row in readme._PEER_ROWS and not place:
-            shown = quoted[readme._PEER_ROWS[row], system]
+        if row in readme.PEER_ROWS and (readme.PEER_ROWS[row], title) in quoted:
+            shown = quoted[readme.PEER_ROWS[row], title]
             assert shown.partition(" (")[0] == cell.replace("**", "").partition(" (")[0]
         elif "**" in cell and "**" not in bests[row, "quorumlog"]:
             assert row in summary, f"the README does not say that {system} leads in {row}"
@@ -356,7 +362,7 @@ def pages(tmp_path):
     [
         ("README.md", "2.50 s", "8.00 s"),
         ("README.md", "**200/s**", "20/s"),
-        ("bench/peers/RESULTS.md", "17,000/s (", "60,000/s ("),
+        ("bench/peers/RESULTS.md", "40,000/s (", "60,000/s ("),
     ],
 )
 def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
@@ -370,10 +376,10 @@ def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
 
 
 def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comparison):
-    comparison.figures[Variant("quorumlog")][steps.CONSUME_SMALL] = [100] * 3
-    comparison.figures[Variant("Kafka")][steps.CONSUME_SMALL] = [200] * 3
+    comparison.figures[Variant("quorumlog")][steps.SINGLE_P99] = [200] * 3
+    comparison.figures[Variant("Kafka")][steps.SINGLE_P99] = [100] * 3
     publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
-    assert "A peer also leads in *consume 100 B* (Kafka).\n" in (pages / "README.md").read_text()
+    assert "A peer also leads in *one record, p99* (Kafka).\n" in (pages / "README.md").read_text()
 
 
 def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
@@ -411,3 +417,17 @@ def test_the_cause_of_a_failed_download_is_the_first_error_of_maven():
     )
     assert first_error("Maven is needed\n") == "Maven is needed"
     assert first_error("") == "no output"
+
+
+def test_the_readme_has_the_event_store_in_both_kinds_of_directory():
+    page = """<!-- directory -->
+| what | configured | measured | compared |
+|---|---|---|---|
+| Load a stream | exclusive; warm | 900/s; CPU | 1.1 x `eventsourcing` on SQLite (800/s; CPU) |
+| Load a stream | exclusive; in no cache | 1/s; CPU | 0.5 x `eventsourcing` on SQLite (2/s; CPU) |
+| Load a stream | 1 process; streams | 500/s; CPU | 0.25 x SQLite (2,000/s; CPU) |
+<!-- end of directory -->"""
+    assert readme.summary(page).splitlines()[-2:] == [
+        "| Load and append, exclusive directory | **900/s** |  |  |  | 800/s (`eventsourcing`) |",
+        "| Load and append, shared directory | 500/s |  |  |  | **2,000/s** |",
+    ]

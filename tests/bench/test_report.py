@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.__main__ import PARTS, PUBLISHED_PARTS
+from bench import parts
+from bench.__main__ import run_parts
 from bench.figures import (
     QUICK,
     Figure,
@@ -16,7 +17,7 @@ from bench.figures import (
     percentile,
 )
 from bench.report import PAGE, Report, publish, render
-from support.benchmark_pages import ROOT
+from support.benchmark_pages import ROOT, copy_pages, section_of
 
 
 @pytest.mark.parametrize(
@@ -78,7 +79,7 @@ def test_goals_are_kept_apart_from_the_text_of_the_page() -> None:
     assert report.goals == "Goal of row 1 (what): 80 %\n"
 
 
-def test_a_row_that_another_table_has_is_only_on_the_terminal() -> None:
+def test_a_row_for_developers_is_only_on_the_terminal() -> None:
     twice = Figure("produce", "how", "625/s", goal="600/s", is_published=False)
     report = render([twice, Figure("replay", "how", "900/s")], QUICK)
     assert "625/s" not in report.text
@@ -111,4 +112,29 @@ def test_without_markers_nothing_is_written(tmp_path: Path) -> None:
 
 def test_the_page_has_a_place_for_each_published_part_and_no_other() -> None:
     page = (ROOT / PAGE).read_text()
-    assert set(re.findall(r"<!-- end of (\w+) -->", page)) == PUBLISHED_PARTS <= set(PARTS)
+    assert set(re.findall(r"<!-- end of (\w+) -->", page)) == {
+        *parts.PUBLISHED,
+        "steady",
+        "tools",
+    } - {"loads"}
+
+
+@pytest.mark.parametrize("has_failures", [False, True])
+def test_a_part_publishes_what_it_has_and_its_status_tells_of_failures(
+    tmp_path, monkeypatch, has_failures
+):
+    reports = {"tools": Report("some\n", has_failures=has_failures), "calls": Report("all\n")}
+    monkeypatch.setitem(parts.PARTS, "loads", lambda directory, scale: reports)
+    monkeypatch.chdir(copy_pages(tmp_path))
+    with pytest.raises(SystemExit) as ended:
+        parts.run_part("loads", QUICK, publishes=True)
+    assert ended.value.code == has_failures
+    assert [section_of(PAGE, place) for place in reports] == ["some\n", "all\n"]
+
+
+@pytest.mark.slow
+def test_a_part_that_crashes_does_not_stop_the_next(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(copy_pages(tmp_path))
+    assert run_parts(["unknown", "log"], Scale(repeats=1, factor=0.001), publishes=True) == 1
+    assert re.search(r"unknown FAILED after \d+ s; log took \d+ s", capfd.readouterr().err)
+    assert "One run." in section_of(PAGE, "log")

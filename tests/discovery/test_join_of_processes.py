@@ -1,7 +1,7 @@
 """Five real processes with LAN settings see all joins.
 
-``make bench ONLY=discovery`` measures how long this takes. This test only checks that the
-broadcasts arrive, and not the next push/pull, which follows within half a minute.
+This test only checks that the broadcasts arrive, and not the next push/pull, which follows within
+half a minute.
 """
 
 import asyncio
@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
-from bench.gossip_member import MemberProcess
 from quorumlog.discovery.config import GossipConfig
+from support.gossip_process import MemberProcess
 
 _PATIENCE_S: Final = 20.0
 """Most joins take less than 0.1 s."""

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.gossip_member import MemberProcess
 from quorumlog.discovery.wire.tags import encode_tags
 from support.faults.namespaces import Namespaces, NotPossible
+from support.gossip_process import MemberProcess
 from support.key_files import base64_key, write_key_file
 from support.memberlist_member import BUILD_LIMIT_S, MemberlistMember, built_member, start_member
 from support.serf_agent import SERF, Agent, needs_serf

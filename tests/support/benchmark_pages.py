@@ -8,7 +8,12 @@ ROOT = Path(__file__).parents[2]
 
 def copy_pages(directory):
     """Copy the published pages into ``directory``, and return it."""
-    for name in ("README.md", "docs/benchmarks.md", "bench/peers/RESULTS.md"):
+    for name in (
+        "README.md",
+        "docs/benchmarks.md",
+        "docs/operations/capacity.md",
+        "bench/peers/RESULTS.md",
+    ):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text((ROOT / name).read_text())
     return directory

@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -16,16 +17,16 @@ from typing import Any, Final, Literal
 
 import pytest
 
-from bench.database_servers import (
-    POSTGRESQL_READY,
-    POSTGRESQL_USER,
-    find_postgresql,
-    install,
-    install_postgresql,
-    running,
-)
 from quorumlog.testing.ports import HOST, reserve_port
 
+POSTGRESQL_USER: Final = "test"
+POSTGRESQL_READY: Final = "ready to accept connections"
+
+# Not `user=` of subprocess: that forks, which fails while gRPC has connections in this process.
+_AS_USER: Final = ["setpriv", "--reuid=nobody"] if os.getuid() == 0 else []
+"""Database servers do not run as root."""
+_START_TIMEOUT_S: Final = 60.0
+_POLL_S: Final = 0.05
 _OWN_MYSQL: Final = Path(__file__).parents[2] / ".cache/mysql/bin"
 """Where ``.ci/install`` installs MySQL, whose programs have the same names as those of MariaDB."""
 _SMALL_INNODB: Final = ("--innodb-buffer-pool-size=32M", "--innodb-doublewrite=OFF")
@@ -218,3 +219,49 @@ def _find_mysql() -> Path | None:
         if program and b"MariaDB" not in subprocess.check_output([program, "--version"]):
             return Path(program).resolve()
     return None
+
+
+def find_postgresql() -> Path | None:
+    """The directory with the programs of PostgreSQL, or None if it is not installed."""
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    initdb = shutil.which("initdb") or (found and found[-1])
+    return Path(initdb).parent if initdb else None
+
+
+def install_postgresql(programs: Path, directory: Path, *settings: str) -> list[str]:
+    """Create the files of a server, and return the command that runs it. Every user must be able to
+    write in ``directory``. ``settings`` have the form ``name=value``."""
+    data = str(directory / "data")
+    access = ["-U", POSTGRESQL_USER, "-A", "trust"]
+    install([str(programs / "initdb"), data, *access, "--encoding=UTF8", "--no-sync"])
+    options = [f"--{setting}" for setting in ("listen_addresses=", *settings)]
+    return [str(programs / "postgres"), "-D", data, "-k", str(directory), *options]
+
+
+def install(command: list[str]) -> None:
+    """Run the program that creates the files of a server."""
+    done = subprocess.run([*_AS_USER, *command], check=False, capture_output=True, text=True)
+    if done.returncode:
+        raise RuntimeError(f"{command[0]} ended with {done.returncode}: {done.stderr.strip()}")
+
+
+@contextmanager
+def running(
+    command: list[str], directory: Path, when_ready: str, stop: int = signal.SIGTERM
+) -> Iterator[None]:
+    """Run a server. ``when_ready`` is what it logs when it accepts connections, and the signal
+    ``stop`` ends it."""
+    log = directory / "output"
+    deadline_s = time.monotonic() + _START_TIMEOUT_S
+    with (
+        log.open("w") as output,
+        subprocess.Popen([*_AS_USER, *command], stdout=output, stderr=output) as process,
+    ):
+        try:
+            while when_ready not in (logged := log.read_text("utf-8")):
+                if process.poll() is not None or time.monotonic() > deadline_s:
+                    raise RuntimeError(f"{command[0]} does not serve: {logged.strip()}")
+                time.sleep(_POLL_S)
+            yield
+        finally:
+            process.send_signal(stop)

@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from bench.s3_server import S3Server, find_seaweedfs, running_seaweedfs
 from quorumlog.testing.ports import HOST
+from support.seaweedfs import S3Server, find_seaweedfs, running_seaweedfs
 
 _PIECE_BYTES = 16 * 1024
 

@@ -1,9 +1,7 @@
-"""A member of gossip as a process of its own: ``python -m bench.gossip_member NAME [SEED]…``.
+"""A member of gossip as a process of its own: ``python gossip_process.py NAME [SEED]…``.
 
-It uses the defaults, which are those for a local network, and prints a line each time something
-becomes known: ``MONOTONIC_S EVENT NAME``, and first ``MONOTONIC_S listens HOST:PORT``, with the
-time at which it began to. The clock is the machine's, so the times of several processes can be
-compared. It leaves when its standard input ends.
+It uses the defaults, which are those for a local network. It prints ``listens HOST:PORT``, and then
+``EVENT NAME`` each time something becomes known. It leaves when its standard input ends.
 """
 
 import argparse
@@ -11,9 +9,7 @@ import asyncio
 import logging
 import random
 import sys
-import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from quorumlog.discovery.config import GossipConfig
@@ -22,18 +18,15 @@ from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.net.addresses import parse_address
 
 _PATIENCE_S: Final = 60.0
-_NS: Final = 1e9
 
 
 class MemberProcess:
     """One of them, as its parent sees it."""
 
-    def __init__(self, process: asyncio.subprocess.Process, began_s: float, address: str) -> None:
-        self.began_s = began_s
-        """When its gossip was started, the interpreter's own start not included."""
+    def __init__(self, process: asyncio.subprocess.Process, address: str) -> None:
         self.address = address
         self._process = process
-        self._alive_since: dict[str, float] = {}
+        self._alive: set[str] = set()
 
     @staticmethod
     async def start(
@@ -42,39 +35,32 @@ class MemberProcess:
         """``options`` are those of the command line; ``launcher`` is a command that becomes the one
         behind it, such as ``ip netns exec NAME``. Raises TimeoutError where it does not listen."""
         process = await asyncio.create_subprocess_exec(
-            *(*launcher, sys.executable, "-m", "bench.gossip_member", name, *seeds, *options),
+            *(*launcher, sys.executable, "-P", __file__, name, *seeds, *options),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
         )
         assert process.stdout is not None
         async with asyncio.timeout(_PATIENCE_S):
-            time_s, _, address = (await process.stdout.readline()).decode().split()
-        return MemberProcess(process, float(time_s), address)
+            _, address = (await process.stdout.readline()).decode().split()
+        return MemberProcess(process, address)
 
-    async def sees(self, names: Sequence[str]) -> float:
-        """Wait until it has heard that each of ``names`` runs; when it had heard of the last.
+    async def sees(self, names: Sequence[str]) -> None:
+        """Wait until it has heard that each of ``names`` runs.
 
         Raises:
             TimeoutError: not within a minute.
         """
         assert self._process.stdout is not None
         async with asyncio.timeout(_PATIENCE_S):
-            while not self._alive_since.keys() >= set(names):
+            while not self._alive >= set(names):
                 line = await self._process.stdout.readline()
                 if not line:
                     raise EOFError("the member has ended")
-                time_s, event, name = line.decode().split()
+                event, name = line.decode().split()
                 if event in ("joined", "changed"):
-                    self._alive_since.setdefault(name, float(time_s))
+                    self._alive.add(name)
                 else:
-                    self._alive_since.pop(name, None)
-        return max(self._alive_since[name] for name in names)
-
-    @property
-    def cpu_s(self) -> float:
-        """What all its threads have used."""
-        tasks = Path(f"/proc/{self._process.pid}/task").iterdir()
-        return sum(int((task / "schedstat").read_text().split()[0]) / _NS for task in tasks)
+                    self._alive.discard(name)
 
     async def stop(self) -> None:
         """Have it leave, and wait until it is gone."""
@@ -88,12 +74,11 @@ class MemberProcess:
             await self._process.wait()
 
 
-def _say(time_s: float, event: str, name: str) -> None:
-    print(f"{time_s:.6f} {event} {name}", flush=True)
+def _say(event: str, name: str) -> None:
+    print(f"{event} {name}", flush=True)
 
 
 async def _run(options: argparse.Namespace) -> None:
-    began_s = time.monotonic()
     gossip = await Gossip.start(
         name=options.name,
         bind=parse_address("--bind", options.bind),
@@ -103,11 +88,11 @@ async def _run(options: argparse.Namespace) -> None:
         keys=GossipKeys.load(options.keys) if options.keys else None,
         rng=random.Random(),
     )
-    _say(began_s, "listens", "{}:{}".format(*gossip.address))
+    _say("listens", "{}:{}".format(*gossip.address))
 
     async def tell() -> None:
         async for event in gossip.events():
-            _say(time.monotonic(), event.kind.value, event.member.name)
+            _say(event.kind.value, event.member.name)
 
     telling = asyncio.create_task(tell())
     await asyncio.to_thread(sys.stdin.read)

@@ -16,11 +16,10 @@ import obstore
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from bench.servers import ServerFailed
 from quorumlog.testing.ports import HOST, reserve_port
 
 BUCKET: Final = "quorumlog"
-_OWN: Final = Path(__file__).parents[1] / ".cache/s3/bin"
+_OWN: Final = Path(__file__).parents[2] / ".cache/s3/bin"
 _KEY, _SECRET = "test-key", "test-secret"
 _START_S: Final = 90
 
@@ -60,7 +59,6 @@ def find_seaweedfs() -> str | None:
 
 @contextmanager
 def running_seaweedfs(weed: str) -> Iterator[S3Server]:
-    """Raises ServerFailed."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="s3-")))
         identity = {
@@ -102,4 +100,4 @@ def _wait_until_writable(
             obstore.put(server.store(), "ready", b"ready")
             return
         time.sleep(0.1)  # the port opens before the server accepts writes
-    raise ServerFailed(f"SeaweedFS does not serve: {output.read_text()[-2000:]}")
+    raise RuntimeError(f"SeaweedFS does not serve: {output.read_text()[-2000:]}")

@@ -1,0 +1,83 @@
+"""The parts of the benchmarks, and the run of one of them."""
+
+import shutil
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from bench.calls import measure_calls
+from bench.capacity import measure_capacity
+from bench.coordination import measure_coordination
+from bench.directory import measure_directory
+from bench.embedded_log import measure_embedded_log
+from bench.eventstore import measure_eventstore
+from bench.figures import Figure, Scale
+from bench.loads.measure import measure_loads
+from bench.partitions import measure_partitions
+from bench.peers import measure_peers
+from bench.report import Report, publish, render
+from bench.soak import measure_soak
+from bench.tenants import measure_tenants
+from bench.workers import measure_workers
+
+DIRECTORY: Final = Path(".run/bench")
+
+Measure = Callable[[Path, Scale], Report | dict[str, Report]]
+"""A part with several tables returns them by their places in the page."""
+
+
+def _table_of(
+    *measures: Callable[[Path, Scale], list[Figure]], published: tuple[str, ...] = ("",)
+) -> Measure:
+    """Only the rows whose titles begin with one of ``published`` are for the page."""
+
+    def report(directory: Path, scale: Scale) -> Report:
+        rows = [
+            row if row.what.startswith(published) else replace(row, is_published=False)
+            for measure in measures
+            for row in measure(directory, scale)
+        ]
+        return render(rows, scale)
+
+    return report
+
+
+PUBLISHED: Final[dict[str, Measure]] = {
+    "directory": _table_of(
+        measure_directory,
+        measure_tenants,
+        published=("`execute`", "Load a stream", "A script", "Memory for each"),
+    ),
+    "peers": measure_peers,
+    "loads": measure_loads,
+    "capacity": measure_capacity,
+    "eventstore": measure_eventstore,
+    "coordination": _table_of(measure_coordination),
+    "partitions": measure_partitions,
+    "workers": _table_of(measure_workers),
+    "log": _table_of(measure_embedded_log),
+    "calls": measure_calls,
+}
+"""In the order of their importance."""
+
+PARTS: Final[dict[str, Measure]] = {**PUBLISHED, "soak": measure_soak}
+
+
+def run_part(part: str, scale: Scale, publishes: bool) -> None:
+    """The main function of a process. It exits with 1 if a figure could not be measured."""
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+    DIRECTORY.mkdir(parents=True)
+    try:
+        measured = PARTS[part](DIRECTORY.absolute(), scale)
+    except KeyboardInterrupt:
+        sys.exit(130)
+    finally:
+        shutil.rmtree(DIRECTORY, ignore_errors=True)
+    reports = measured if isinstance(measured, dict) else {part: measured}
+    for place, report in reports.items():
+        print(report.text, report.details, report.goals, sep="\n", flush=True)
+        if publishes and part in PUBLISHED:
+            publish(place, report)
+    sys.exit(any(report.has_failures for report in reports.values()))
