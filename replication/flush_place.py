@@ -48,8 +48,8 @@ class FlushPlace:
 
     def __init__(self, limit_s: float, *, is_alone: bool = False) -> None:
         """``limit_s``: small flushes run in the event loop while the fastest of the last few take
-        less than this. ``is_alone``: the node has no network."""
-        self._limit_s = limit_s
+        less than this. It may be changed later. ``is_alone``: the node has no network."""
+        self.limit_s = limit_s
         self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
         self._fastest_s = inf
@@ -74,9 +74,9 @@ class FlushPlace:
                 may follow its own flush at once. All requests that arrived meanwhile share the next
                 one, so no work waits for more than one flush.
         """
-        if self._mean_s is None or self._mean_s >= _BUSY_FACTOR * self._limit_s:
+        if self._mean_s is None or self._mean_s >= _BUSY_FACTOR * self.limit_s:
             return False
-        if self._fastest_s >= self._limit_s:
+        if self._fastest_s >= self.limit_s:
             return False
         if self._on_executor or now_s < self._paused_until_s:
             return False
@@ -101,7 +101,7 @@ class FlushPlace:
             self._free_at_s, self._last_log_id = ended_s + took_s, id(log_in_loop)
         if took_s > _HUNG_S:
             self._paused_until_s = ended_s + min(self._pause_factor * took_s, _MAX_PAUSE_S)
-        counted_s = min(took_s, _OUTLIER_FACTOR * self._limit_s)
+        counted_s = min(took_s, _OUTLIER_FACTOR * self.limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)
         if counted_s < self._fastest_s:

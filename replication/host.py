@@ -177,8 +177,8 @@ class GroupHost:
             reopen=lambda group: self._reopener.begin(self.replicas[group], _nothing),
         )
         """Handles a full disk."""
-        place = FlushPlace(self._config.loop_flush_s, is_alone=self._config.is_alone)
-        flushes = FlushRunner(place, self.disk_monitor.latency, clock)
+        self.flush_place = FlushPlace(self._config.loop_flush_s, is_alone=self._config.is_alone)
+        flushes = FlushRunner(self.flush_place, self.disk_monitor.latency, clock)
         self.journal = Journal(
             files=self._files.journal,
             clock=clock,

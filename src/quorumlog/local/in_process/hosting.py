@@ -77,6 +77,7 @@ class InProcessNode:
         """Does the due work of a node that is stopping, such as retention."""
         self._turn = asyncio.Lock()
         """Held while the node starts or stops."""
+        self._owns_loop = False
         self.clients = 0
         """The number of calls of :meth:`serve` that have not returned."""
 
@@ -89,6 +90,12 @@ class InProcessNode:
         if self._open.watch is not None:
             return self._open.watch.refusal() is not None
         return not self._open.may_receive()
+
+    def set_owns_loop(self, owns_loop: bool) -> None:
+        """As :meth:`LocalNode.set_owns_loop`, for the open node and those that follow it."""
+        self._owns_loop = owns_loop
+        if self._open is not None:
+            self._open.node.set_owns_loop(owns_loop)
 
     async def serve(
         self,
@@ -156,6 +163,7 @@ class InProcessNode:
             await finish(self._stop())
             raise
         self._is_usable = True
+        opened.node.set_owns_loop(self._owns_loop)
         opened.node.failure.add_done_callback(lambda _: self._give_up(opened))
         return opened
 

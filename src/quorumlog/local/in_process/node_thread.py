@@ -119,12 +119,21 @@ async def serve_shared(
     nodes = node_thread().nodes
     if key not in nodes:
         nodes[key] = InProcessNode(start)
+        _tell_if_alone(nodes)
     node = nodes[key]
     try:
         await node.serve(link, client_loop, may_write=may_write, store=store)
     finally:
         if not node.clients:
             del nodes[key]
+            _tell_if_alone(nodes)
+
+
+def _tell_if_alone(nodes: dict[object, InProcessNode]) -> None:
+    """Call this after a node was added or removed. Among more than two, nothing has changed."""
+    if len(nodes) <= 2:
+        for node in nodes.values():
+            node.set_owns_loop(len(nodes) == 1)
 
 
 async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:

@@ -82,7 +82,7 @@ class LocalNode:
 
     Args:
         is_read_only: append nothing to the logs but the empty batches of elections.
-        owns_loop: no other node runs in this event loop.
+        owns_loop: no other node runs in this event loop. :meth:`set_owns_loop` changes that.
         on_sleep: called when the node has been idle for some seconds.
 
     Attributes:
@@ -135,6 +135,12 @@ class LocalNode:
         if self.failure.done():
             raise self.failure.result()
         self._is_ready = True
+
+    def set_owns_loop(self, owns_loop: bool) -> None:
+        """Tell a started node whether it is the only one in its event loop. Only then do slower
+        flushes stay in that loop, because the flushes of several nodes must overlap."""
+        limit_s = _OWN_LOOP_FLUSH_S if owns_loop else self._shared_flush_s
+        self.core.host.flush_place.limit_s = limit_s
 
     async def finish_due_work(self) -> None:
         """Delete, compact and expire what is due, because the last client has left. This takes
@@ -190,6 +196,8 @@ class LocalNode:
             on_failure=self._fail,
             require_level=self._require_level,
         )
+        self._shared_flush_s = self.core.host.flush_place.limit_s
+        self.set_owns_loop(self._owns_loop)
         if not self._is_read_only:
             self.core.host.commits.start()
         controller = self.core.controller
@@ -272,8 +280,6 @@ class LocalNode:
     def _without_peers(self, config: CoreConfig) -> CoreConfig:
         """Return ``config`` with the settings of replication for a node that has no network."""
         replication = replace(config.replication, is_alone=True, is_read_only=self._is_read_only)
-        if self._owns_loop:
-            replication = replace(replication, loop_flush_s=_OWN_LOOP_FLUSH_S)
         return replace(config, replication=replication)
 
     def _form_cluster(self) -> None:
