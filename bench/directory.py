@@ -45,6 +45,8 @@ _COLD_STREAMS: Final = 3000
 _DURATION_S: Final = 3.0
 _SCRIPT_RUNS: Final = 3
 """Runs of a script for each round, because one takes only about a second."""
+_ON_REQUEST: Final = ("subscription", "kill-node", "kill-both", "memory")
+"""These rows are not published, so they are measured only by their names."""
 _ON_EXCLUSIVE: Final = partial(on_directory, exclusive=True)
 _DATA: Final = {"amount": 100, "note": "x" * 64}
 _SPAWN: Final = multiprocessing.get_context("spawn")
@@ -74,7 +76,8 @@ connection.close()
 
 def measure_directory(directory: Path, scale: Scale) -> list[Figure]:
     """Each row has a new directory."""
-    return [measure(directory / name, scale) for name, measure in _rows().items()]
+    rows = _rows()
+    return [rows[name](directory / name, scale) for name in rows if name not in _ON_REQUEST]
 
 
 def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
