@@ -10,7 +10,7 @@ the producer to the consumer. A compressed body has to be compressed again, with
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -19,10 +19,8 @@ from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
 from quorumlog.log.format.compression import decompress, shrink, shrink_like
 from quorumlog.log.format.records import encode_versions, parse_body
+from quorumlog.types import RECORD_ID as RECORD_ID
 from quorumlog.types import Buffer
-
-RECORD_ID: Final = "quorumlog-id"
-"""The header with the id of a record. A record whose id is in the index is not appended again."""
 
 
 class KeyedRecord(NamedTuple):

@@ -85,6 +85,9 @@ MAX_SUBSCRIPTIONS = 4096
 NO_HEADERS: Mapping[str, bytes] = MappingProxyType({})
 """The headers of all records without headers. This mapping is read-only."""
 
+RECORD_ID: Final = "quorumlog-id"
+"""The header with the id of a record. A record whose id is in the index is not appended again."""
+
 TRACE_PARENT: Final = "traceparent"
 TRACE_HEADERS: Final = (TRACE_PARENT, "tracestate")
 """The headers with the context of a trace (W3C Trace Context)."""

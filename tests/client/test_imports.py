@@ -69,7 +69,7 @@ def test_a_script_imports_little_before_it_starts_the_process_of_its_directory()
         "print(*sys.modules)"
     )
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
-    assert not {"asyncio", "msgpack", "sqlite3"}.intersection(modules.split())
+    assert not {"asyncio", "google.protobuf", "msgpack", "sqlite3"}.intersection(modules.split())
 
 
 COLLECTOR = """

@@ -8,9 +8,8 @@ from uuid import UUID
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.eventstore.event_ids import new_event_id
-from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.scalars import warn_of_seconds
-from quorumlog.types import ABSENT, KeyState, VersionedRecord
+from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
