@@ -10,17 +10,19 @@ from decimal import Decimal
 from enum import Enum, IntEnum
 from random import Random
 from types import SimpleNamespace
-from typing import Any, Literal, NewType
+from typing import Annotated, Any, Literal, NewType, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pandas as pd
 import pydantic
 import pytest
+from typing_extensions import TypeAliasType
 
 import quorumlog
-from quorumlog import InvalidArgument, UndecodableEvent
+from quorumlog import ConfigError, InvalidArgument, UndecodableEvent
 from quorumlog.eventstore import EventTypes
+from quorumlog.eventstore.unions import Member
 from support.event_classes import data
 
 ID = UUID(int=1)
@@ -28,6 +30,7 @@ ID_TEXT = str(ID)
 DAY = date(2026, 1, 2)
 FOLD = datetime(2025, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 UserId = NewType("UserId", int)
+seen = SimpleNamespace(folds=0, made=0)
 
 
 class Colour(Enum):
@@ -168,6 +171,7 @@ def test_pydantic_reads_the_same_json_and_writes_json_that_is_read(hint, value, 
         (Card | Voucher, Card("hunter2"), "it could be read as Card or Voucher"),
         (list[int] | set[int], {1}, "it could be read as list or set"),
         (list[str] | list[UUID], [ID], "it could be read as list or list"),
+        (list[int] | list[Level], [Level.LOW], "it could be read as list or list"),
         (int | str, 1.5, "not int or str"),
         (Colour | UUID, "red", "not Colour or UUID"),
         (Card | Cash, Cash("hunter2"), "cents: not int"),
@@ -215,6 +219,83 @@ def test_a_deep_tree_of_unions_is_not_tried_in_every_way():
     for depth in range(50):
         tree = (Sum, Product)[depth % 2](tree)
     assert stored(Sum | Product, tree) == tree
+
+
+@dataclass
+class Whole:
+    rest: "Whole | Real | None"
+    number: int
+
+    def __post_init__(self):
+        seen.made += 1
+
+
+@dataclass
+class Real:
+    rest: "Whole | Real | None"
+    number: float
+
+    def __post_init__(self):
+        seen.made += 1
+        if self.rest is not None:
+            self.rest.is_in_real = True
+
+
+@pytest.mark.parametrize("number", [1, 0.5])
+def test_a_deep_tree_without_tags_is_not_tried_in_every_way(number):
+    depth, tree = 14, None
+    for _ in range(depth):
+        tree = (Whole if number == 1 else Real)(tree, number)
+    seen.made = 0
+    found = stored(Whole | Real, tree)
+    assert typed(found) == typed(tree)
+    assert seen.made < 15 * depth**2
+    # A member that was only tried has left no trace in the result.
+    assert hasattr(found.rest, "is_in_real") == isinstance(tree, Real)
+
+
+def test_a_deep_tree_that_does_not_fit_is_not_tried_in_every_way(monkeypatch):
+    ranked, rank = [], Member.rank
+    monkeypatch.setattr(Member, "rank", lambda *given: ranked.append(1) or rank(*given))
+    plain = "a leaf"
+    for _ in range(14):
+        plain = {"rest": plain, "number": 1}
+    with pytest.raises(UndecodableEvent, match="rest: not Whole or Real"):
+        read(Whole | Real, plain)
+    assert len(ranked) < 14**2
+
+
+# These are what the statement `type` of Python 3.12 makes.
+T = TypeVar("T")
+Payment = TypeAliasType("Payment", Card | Cash)
+Name = TypeAliasType("Name", Annotated[str, []])
+Term = TypeAliasType("Term", "Negated | int")
+Nested = TypeAliasType("Nested", "list[Nested] | int")
+Many = TypeAliasType("Many", list[T], type_params=(T,))
+
+
+@dataclass
+class Negated:
+    term: Term
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "plain"),
+    [
+        (Payment | None, Card("1"), {"number": "1"}),
+        (dict[Name, Payment | Name], {"a": Card("1"), "b": "c"}, {"a": {"number": "1"}, "b": "c"}),
+        (Term, Negated(Negated(1)), {"term": {"term": 1}}),
+    ],
+)
+def test_an_alias_counts_as_its_value(hint, value, plain):
+    assert written(hint, value) == plain
+    assert typed(stored(hint, value)) == typed(value)
+
+
+@pytest.mark.parametrize("hint", [Nested, Nested | str, Many[int]])
+def test_an_alias_that_is_generic_or_contains_itself_is_refused(hint):
+    with pytest.raises(ConfigError, match=r"Data\.x has the type (Nested|Many)"):
+        written(hint, [])
 
 
 @pytest.mark.long
@@ -290,9 +371,6 @@ class Booked:
     waits: dict[UUID, timedelta]
     payments: frozenset[Card | Cash]
     reference: int | str
-
-
-seen = SimpleNamespace(folds=0)
 
 
 @dataclass

@@ -17,11 +17,13 @@ set, frozenset, Set                           sorted list
 dict, Mapping                                 dict. A key that is no str becomes its text in JSON
 X | None                                      None, or as X
 other unions                                  as the member of the value (``unions.py``)
+NewType, ``type X = ...``                     as what it stands for
 ============================================  ==================================================
 """
 
 import base64
 import json
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -252,10 +254,9 @@ _SIMPLE: Final[dict[Any, Converter]] = {
 
 def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
     """The converter for an annotation. ``where`` names the field, for errors."""
+    hint = _meaning_of(hint)
     if hint in _SIMPLE:
         return _SIMPLE[hint]
-    if isinstance(hint, NewType):
-        return _of(hint.__supertype__, where, known)
     if hint is timedelta:
         # Imported here, as `unions` is, because most classes do not need it.
         from quorumlog.eventstore.durations import duration_text, parse_duration
@@ -294,6 +295,33 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
     )
 
 
+def _meaning_of(hint: Any) -> Any:
+    """What a ``NewType`` or an alias stands for. An alias that contains itself stays as it is."""
+    if isinstance(hint, NewType):
+        return _meaning_of(hint.__supertype__)
+    if _is_alias(hint) and not _is_endless(hint, ()):
+        return _meaning_of(_value_of(hint))
+    return hint
+
+
+def _is_alias(hint: Any) -> bool:
+    # By name, because Python 3.11 has the class only in `typing_extensions`.
+    return type(hint).__name__ == "TypeAliasType"
+
+
+def _value_of(alias: Any) -> Any:
+    """The value as a field would have it: without ``Annotated``, and with no names in quotes."""
+    holder = type("Field", (), {"__annotations__": {"value": alias.__value__}})
+    scope = getattr(sys.modules.get(alias.__module__), "__dict__", {})
+    return get_type_hints(holder, scope, {})["value"]
+
+
+def _is_endless(hint: Any, outer_aliases: tuple[Any, ...]) -> bool:
+    if _is_alias(hint):
+        return hint in outer_aliases or _is_endless(_value_of(hint), (*outer_aliases, hint))
+    return any(_is_endless(each, outer_aliases) for each in get_args(hint))
+
+
 def _of_enum(cls: type[Enum]) -> Converter:
     values = [each.value for each in cls.__members__.values()]
     # With `_missing_`, a class finds members for other values than its own.
@@ -317,11 +345,9 @@ def _of_union(hints: Sequence[Any], where: str, known: dict[type, Converter]) ->
 
 
 def _members_of(hints: Sequence[Any]) -> Iterator[Any]:
-    """The members of a union, each ``NewType`` replaced with what it stands for."""
-    for hint in hints:
-        if isinstance(hint, NewType):
-            yield from _members_of([hint.__supertype__])
-        elif get_origin(hint) in (Union, UnionType):
+    """The members of a union, also those of the unions that they stand for."""
+    for hint in map(_meaning_of, hints):
+        if get_origin(hint) in (Union, UnionType):
             yield from _members_of(get_args(hint))
         else:
             yield hint

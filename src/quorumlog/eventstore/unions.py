@@ -9,9 +9,15 @@ The plain data does not name its member. A reader takes the member that it fits 
 If several fit equally well and return different values, the data is refused. So the order of the
 members decides nothing. A writer asks the reader, and refuses a value that would come back as
 another member.
+
+Members may have the same parts, as the nodes of a tree do. Each member that is tried reads these
+again, which would double the time with each level. So the outermost union remembers the choices of
+all unions within it. It keeps no values, because a class that is only tried may change its parts.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from itertools import groupby
@@ -83,6 +89,25 @@ class _Converted(NamedTuple):
     result: Any
 
 
+_Choices = dict[tuple["UnionConverter", str], list[Member] | Exception]
+"""The members that fit best, or the failure, by the union and the ``repr`` of the plain data."""
+
+_choices: Final[ContextVar[_Choices | None]] = ContextVar("choices", default=None)
+
+
+@contextmanager
+def _remembering() -> Iterator[_Choices]:
+    if (choices := _choices.get()) is not None:
+        yield choices
+        return
+    choices = {}
+    try:
+        _choices.set(choices)
+        yield choices
+    finally:
+        _choices.set(None)
+
+
 class UnionConverter:
     """The two functions for a union. Both raise an exception if the data does not fit."""
 
@@ -91,11 +116,11 @@ class UnionConverter:
         self._misfit = f"not {_names(members)}"
 
     def to_plain(self, value: Any) -> Any:
-        written = self._written(value)
-        for member, plain in written:
-            readers = [each.member for each in self._read(plain)]
-            if member in readers:
-                return plain
+        with _remembering():
+            for member, plain in self._written(value):
+                readers = [each.member for each in self._read(plain, needs_value=False)]
+                if member in readers:
+                    return plain
         raise Misfit(f"the {member.name} would be read back as {_names(readers)}")
 
     def from_plain(self, plain: Any) -> Any:
@@ -124,10 +149,29 @@ class UnionConverter:
                 return own + [each for each in written if each.member.cls is Literal]
         return written
 
-    def _read(self, plain: Any) -> list[_Converted]:
+    def _read(self, plain: Any, *, needs_value: bool = True) -> list[_Converted]:
         """The values of the members that ``plain`` fits best. There is at least one, and they are
-        all the same."""
+        all the same. Without ``needs_value``, they may be None."""
         ranks = {each: rank for each in self._members if (rank := each.rank(plain)) is not None}
+        if len(ranks) < 2 or type(plain) not in (dict, list):
+            return self._try_members(plain, ranks)
+        with _remembering() as choices:
+            key = self, repr(plain)
+            choice = choices.get(key)
+            if isinstance(choice, Exception):
+                raise choice
+            if choice is not None:
+                value = choice[0].from_plain(plain) if needs_value else None
+                return [_Converted(member, value) for member in choice]
+            try:
+                read = self._try_members(plain, ranks)
+            except Exception as error:
+                choices[key] = error
+                raise
+            choices[key] = [each.member for each in read]
+            return read
+
+    def _try_members(self, plain: Any, ranks: Mapping[Member, int]) -> list[_Converted]:
         failure: Exception | None = None
         for _, members in groupby(sorted(ranks, key=ranks.__getitem__), ranks.__getitem__):
             read = []
@@ -146,7 +190,8 @@ def _agreeing(read: list[_Converted], plain: Any) -> list[_Converted]:
     """Decide between members with the same rank, such as ``list[int]`` and ``list[float]``."""
     read = [each for each in read if each.member.would_write(plain)] or read
     first = read[0].result
-    if all(type(each.result) is type(first) and each.result == first for each in read[1:]):
+    # `==` alone would take the member of an IntEnum for its number.
+    if all(each.result == first and repr(each.result) == repr(first) for each in read[1:]):
         return read
     raise Misfit(
         f"it could be read as {_names([each.member for each in read])}: tell them apart, for "
