@@ -1,5 +1,6 @@
 """Errors of commands: one line that says what to do, and the right exit code."""
 
+import codecs
 import io
 import json
 import os
@@ -232,6 +233,9 @@ def test_the_bytes_of_an_argument_are_printed_as_they_were(monkeypatch: pytest.M
     take_any_text()
     print("é".encode().decode("ascii", "surrogateescape") + "é\ud83d", flush=True)
     assert output.getvalue() == b"\xc3\xa9\\xe9\\ud83d\n"
+    # All at once: the encoder searches the end of such a run again after each call.
+    replace = codecs.lookup_error(sys.stdout.errors or "")
+    assert replace(UnicodeEncodeError("ascii", "ééé", 0, 3, "")) == (b"\\xe9" * 3, 3)
 
 
 @pytest.mark.long

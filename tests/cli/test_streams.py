@@ -113,8 +113,8 @@ def test_data_that_is_not_json_is_printed_too(stream):
         ("read shop gone", 1, "has no stream 'gone'"),
         ("list plain", 1, "cannot hold an event store"),
         ("read shop cart-1 --prefix c", 2, "not both"),
-        ("read shop --from soon", 2, "not a time"),
-        (f"read shop --from {10**19}", 2, "not a time"),
+        ("read shop --from earliest", 2, "not a version or position, a time"),
+        (f"read shop --from {10**19}", 2, "not a version or position, a time"),
     ],
 )
 def test_an_error_says_what_is_wrong(stream, line, code, message):

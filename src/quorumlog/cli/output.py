@@ -34,15 +34,18 @@ def take_any_text() -> None:
             stream.reconfigure(errors=_SAFE_HANDLERS[stream.errors])
 
 
-def _bytes_or_escapes(error: UnicodeError) -> tuple[str | bytes, int]:
-    """Replace one character as ``surrogateescape`` does, or else with an escape. So a path from the
+def _bytes_or_escapes(error: UnicodeError) -> tuple[bytes, int]:
+    """Replace characters as ``surrogateescape`` does, or else with escapes. So a path from the
     arguments is printed with the bytes that it had."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    character = error.object[error.start]
-    is_byte = "\udc80" <= character <= "\udcff"
-    replacement = character.encode("ascii", "surrogateescape" if is_byte else "backslashreplace")
-    return (replacement if is_byte else replacement.decode()), error.start + 1
+    replacements = (
+        each.encode(
+            "ascii", "surrogateescape" if "\udc80" <= each <= "\udcff" else "backslashreplace"
+        )
+        for each in error.object[error.start : error.end]
+    )
+    return b"".join(replacements), error.end
 
 
 def print_bytes(data: bytes) -> None:

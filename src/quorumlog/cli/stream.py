@@ -38,7 +38,13 @@ def _parse_start(
 ) -> int | datetime | None:
     if value is not None and _NUMBER.fullmatch(value):
         return int(value)
-    time = parse_event_time(context, parameter, value)
+    try:
+        time = parse_event_time(context, parameter, value)
+    except click.BadParameter:
+        raise click.BadParameter(
+            f"{value!r} is not a version or position, a time like 2026-01-31T12:00Z, or an age "
+            "like -1h"
+        ) from None
     return None if time is None else time.astimezone()
 
 
