@@ -1,4 +1,6 @@
-"""An event store with ``mode=ro``."""
+"""An event store with ``mode=ro``, or in a directory to which its user cannot write."""
+
+import os
 
 import pytest
 from structlog.testing import capture_logs
@@ -13,7 +15,10 @@ def added(total, event):
     return total + event.data
 
 
-@pytest.mark.parametrize("options", ["exclusive=1", pytest.param("", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "options",
+    ["mode=ro&exclusive=1", "exclusive=1", pytest.param("mode=ro", marks=pytest.mark.slow)],
+)
 def test_a_reader_uses_snapshots_and_stores_none(tmp_path, options, monkeypatch):
     added.calls = 0
     with quorumlog.connect(f"file:{tmp_path}?exclusive=1") as client:
@@ -25,8 +30,11 @@ def test_a_reader_uses_snapshots_and_stores_none(tmp_path, options, monkeypatch)
     appended = []
     monkeypatch.setattr(AsyncTopicSnapshots, "_append", appended.append)
     added.calls = 0
-    address = f"file:{tmp_path}?mode=ro&{options}".rstrip("&")
-    with quorumlog.connect(address) as client, capture_logs() as logs:
+    if "mode=ro" not in options:
+        # Not by `chmod`, which does not stop root.
+        access = os.access
+        monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
+    with quorumlog.connect(f"file:{tmp_path}?{options}") as client, capture_logs() as logs:
         store = client.event_store("events")
         totals = store.aggregates(int, added)
         assert (totals.load("a").state, added.calls) == (50, 20)

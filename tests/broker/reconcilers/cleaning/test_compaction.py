@@ -16,6 +16,7 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.reconcilers.placement.reassignment import MAX_CATCHING_UP
 from quorumlog.errors import ConditionFailed, InvalidArgument, WrongExpectedOffset
+from quorumlog.eventstore import NewEvent
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.index import KeyIndex
@@ -319,6 +320,26 @@ async def test_scavenging_removes_only_deleted_and_truncated_records(topic: Topi
     for change in ({"cleanup": "compact"}, {"cleanup": "delete"}, {"key_index": False}):
         with pytest.raises(InvalidArgument, match="scavenge"):
             await topic.configure(**change)
+
+
+@pytest.mark.long
+@with_topic
+async def test_an_event_store_is_read_backwards_across_what_was_scavenged(topic: Topic) -> None:
+    await topic.configure(key_index=True)
+    store = topic.client.event_store(TOPIC)
+    numbers = iter(range(RECORDS, 231))  # their positions
+    for streams in ("a" * 40, "aba" * 10, "a" * 100, "b", "a" * 40):
+        await store.append_batch((stream, NewEvent(next(numbers), "noted")) for stream in streams)
+    await store.truncate("a", 199)
+    await store.append("a", NewEvent(231, "noted"))
+    await topic.configure(**AT_ONCE | {"cleanup": "scavenge"})
+    kept = [231, 230, 190, *range(88, 60, -3)]
+    await topic.until_stored(*[(b"b" if n < 230 else b"a", b"%d" % n) for n in reversed(kept)])
+    for start in (None, 229, 190, 120, 70, 60):
+        for filters in ({}, {"since": 0}, {"allow_follower": True}):
+            events = store.read_all(start, reverse=True, **filters)
+            expected = [each for each in kept if start is None or each <= start]
+            assert [each.position async for each in events] == expected
 
 
 @pytest.mark.long
