@@ -339,7 +339,7 @@ class NodeTables:
             self._queues[server] = queue
             duties.append(queue.run())
         if len(duties) > 1:
-            log.watch(server.replica.wake_duties)
+            log.watch(server.replica.log_changed)
         self._open[partition.group] = _Open(log, server, [*map(tasks.create_task, duties)])
         return server
 

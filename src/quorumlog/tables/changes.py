@@ -18,6 +18,8 @@ class Changes:
         """That of the present command."""
         self.transactions: list[int] = []
         """The revisions that have parts for other partitions."""
+        self.renewals = 0
+        """The number of rows that only extend a lease."""
         self._stamp = stamp
         self._request_id = b""
         self._request_ids: list[bytes] = []

@@ -161,6 +161,7 @@ class Commands:
     def _renew(self, changes: Changes, token: int) -> None:
         number = self._existing(changes.state, token)
         _write_lease(changes, number, changes.state.leases[number])
+        changes.renewals += 1
 
     def _announce(self, changes: Changes, announce: pb.Announce) -> None:
         number = announce.lease - self.first_token

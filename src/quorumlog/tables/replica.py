@@ -69,6 +69,8 @@ class TableReplica:
         self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
         """The appended batches that may not be committed, oldest first, each with its outcome."""
         self._duties: list[asyncio.Event] = []
+        self._only_renewals_from = 0
+        """From this offset on, this replica has appended nothing but renewals of leases."""
         self._clear()
 
     def _clear(self) -> None:
@@ -110,6 +112,13 @@ class TableReplica:
     def wake_duties(self) -> None:
         for woken in self._duties:
             woken.set()
+
+    def log_changed(self) -> None:
+        """Wake the duties at a commit or at the end of the leadership. Renewals of leases are all
+        that an idle group writes, and give them nothing to do."""
+        still_leads = self.term and self.term == self.log.term
+        if not still_leads or self.committed_end < self._only_renewals_from:
+            self.wake_duties()
 
     # -- following -----------------------------------------------------------------------------
 
@@ -217,6 +226,8 @@ class TableReplica:
             changes.undo()
             raise
         self.clock.appended(changes.now_ms)
+        if changes.renewals < len(changes):
+            self._only_renewals_from = self.state.end
         self._uncommitted.append((changes, outcome))
         outcome.add_done_callback(self._appended)
         self._on_change()

@@ -22,7 +22,9 @@ def now_s():
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_the_duties_of_idle_queues_and_groups_do_not_run(size, monkeypatch):
+# A table with leases stores its clock once in 10 s, unless it writes renewals.
+@pytest.mark.parametrize(("ttl_s", "steps"), [(TTL_S, 1), (10, 0)])
+def test_the_duties_of_idle_queues_and_groups_do_not_run(size, ttl_s, steps, monkeypatch):
     calls = Counter()
 
     def count(cls, name):
@@ -40,13 +42,12 @@ def test_the_duties_of_idle_queues_and_groups_do_not_run(size, monkeypatch):
 
     async def test(cluster, client):
         await fill(client, "in", 1)
-        async with client.queue("in", "q", ttl_s=TTL_S) as queue, Reader(client, ttl_s=TTL_S):
+        async with client.queue("in", "q", ttl_s=ttl_s) as queue, Reader(client, ttl_s=ttl_s):
             waiting = asyncio.create_task(queue.get())
             await asyncio.sleep(20)
             calls.clear()
             await asyncio.sleep(10)
-            # A table with leases stores its clock once in this time.
-            assert calls == {("QueueServer", "_step"): 1, ("Assignor", "_step"): 1}
+            assert calls == Counter({("QueueServer", "_step"): steps, ("Assignor", "_step"): steps})
             await send(client, "in", [b"a"])
             await asyncio.wait_for(waiting, AT_ONCE_S)
 
