@@ -3,6 +3,7 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from datetime import date
 from threading import Event
 
 import pytest
@@ -12,11 +13,15 @@ from quorumlog.backups import back_up_node, restore_node
 from quorumlog.backups.one_replica import listed_records
 from quorumlog.broker.partition import key_index as partition_index
 from quorumlog.cli.main import run
+from quorumlog.client.routing import leader_calls
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import DiskFull
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import appends
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+from quorumlog.log.segments.key_ring import write_new_key
+from quorumlog.protocol.advice import INDEX_IS_BUILT
 from support.waiting import wait_for
 
 EVENTS = 30
@@ -121,6 +126,20 @@ def test_the_node_indexes_a_restored_topic_with_records_in_object_storage(tmp_pa
         assert len(client.event_store("shop").load("order-7")) == 3
 
 
+def test_the_copy_of_an_encrypted_directory_does_not_show_the_keys_of_records(tmp_path):
+    data, copy, keys = tmp_path / "data", tmp_path / "copy", tmp_path / "keys.toml"
+    write_new_key(str(keys), None, date(2026, 1, 1))
+    data.mkdir()
+    (data / "quorumlog.toml").write_text(f"keys = '{keys}'")
+    with connect(data) as client:
+        fill(client.event_store("shop"))
+        client.backup(copy, keys=keys)
+    files = [path for path in copy.rglob("*") if path.is_file()]
+    assert [path for path in files if b"order-7" in path.read_bytes()] == []
+    with connect(copy) as client:
+        assert len(client.event_store("shop").load("order-7")) == 3
+
+
 def test_a_copy_succeeds_without_space_for_its_index(data, monkeypatch):
     def refuse(self, changes, covered):
         raise DiskFull("no space")
@@ -157,8 +176,12 @@ def test_a_call_names_the_build_that_it_waits_for(data, mode, monkeypatch):
     monkeypatch.setattr(partition_index, "_BUILD_RECORDS", EVENTS - 1)
     monkeypatch.setattr(partition_index, "_BUILD_WAIT_S", 0)
     monkeypatch.setattr(appends.KeyedAppends, "_add_records", lambda *call: parsed.append(call))
-    # Each error ends the call, so that the test waits for no timeout.
-    monkeypatch.setattr("quorumlog.client.routing.leader_calls.can_retry", lambda error: False)
+    # This error ends the call, so that the test waits for no timeout. A slow start causes others.
+    monkeypatch.setattr(
+        leader_calls,
+        "can_retry",
+        lambda error: can_retry(error) and INDEX_IS_BUILT not in str(error),
+    )
     with connect(data, mode) as client:
         store = client.event_store("shop")
         try:
@@ -169,3 +192,17 @@ def test_a_call_names_the_build_that_it_waits_for(data, mode, monkeypatch):
         assert not parsed, "the event loop has read the log too"
         monkeypatch.undo()
         assert len(store.load("order-7")) == 3
+
+
+def test_calls_by_key_do_not_wait_for_a_build_that_cannot_continue(data, monkeypatch):
+    def refuse(self, *arguments):
+        raise DiskFull("no space")
+
+    shutil.rmtree(data / "key-indexes")
+    monkeypatch.setattr(KeyIndex, "advance", refuse)
+    monkeypatch.setattr(partition_index, "_BUILD_RECORDS", EVENTS - 1)
+    monkeypatch.setattr(partition_index, "_BUILD_WAIT_S", 0)
+    with connect(data) as client:
+        store = client.event_store("shop")
+        assert len(store.load("order-7")) == 3
+        store.append("order-7", NewEvent({}, "sent"), expected=2)

@@ -166,6 +166,8 @@ class NewCluster:
 
     def build_key_indexes(self) -> None:
         """Build the key indexes of this node's partitions, so that it serves them at its start."""
+        if self._config.keys is not None:
+            return  # an index is not encrypted, and the directory may be kept as a backup
         if not os.path.isdir(self._data_dir):
             return  # the disk is simulated, and SQLite needs real files
         for topic in self._topics:
@@ -177,7 +179,7 @@ class NewCluster:
         disk, directory = self._disk, self.path_of(group)
         with closing(Log.open(disk, directory, self._config, self._clock, is_complete=True)) as log:
             if log.start_index > 1:
-                uploads = find_uploads(disk, directory, self._config.keys)
+                uploads = find_uploads(disk, directory, None)
                 if uploads.left_out(directory, log.start_offset, had_bucket=True):
                     return  # the index covers the records in the bucket too, which the node reads
             path = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)

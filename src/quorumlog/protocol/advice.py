@@ -30,7 +30,7 @@ INDEX_IS_BUILT: Final = "the key index of this partition is being built"
 
 _KEEP_THE_INDEX: Final = (
     ". Try again, or raise request_timeout_s. A read-only client builds it at each opening, so "
-    "read a copy from client.backup instead, which has the index"
+    "read a key once without mode=ro, which stores the index"
 )
 _NAME_THE_KEY_FILE: Final = ". To name that file, set keys in the quorumlog.toml of the directory"
 

@@ -110,6 +110,11 @@ class PartitionKeyIndex:
         covered_index = self._index.covered_index
         return covered_index < self._build_index and covered_index < self.replica.applied_index
 
+    def _must_wait_for_build(self) -> bool:
+        """Whether calls may not use the log in place of the store. They may if the build cannot
+        continue, as on a full disk."""
+        return not self._stall and self._is_building()
+
     async def close(self) -> None:
         self._is_closing = True
         self._index.stop()
@@ -124,7 +129,7 @@ class PartitionKeyIndex:
         what that method raises, except DamagedIndex. After IndexBehind, the caller awaits
         :meth:`catch_up` and tries again.
         """
-        if self._build_index and conditions is not None and self._is_building():
+        if self._build_index and conditions is not None and self._must_wait_for_build():
             raise IndexBehind
         self._follow_term()
         try:
@@ -288,7 +293,7 @@ class PartitionKeyIndex:
         replica = self.replica
         if self._damage is not None or not replica.serving:
             return None
-        if self._build_index and self._is_building():
+        if self._build_index and self._must_wait_for_build():
             return None
         self._follow_term()
         committed = range(min_offset, replica.high_watermark.value)
