@@ -371,11 +371,12 @@ class KeyIndex:
     def version_at(self, key: bytes, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is
         none, the version of the next record."""
+        # Asked first, or a record that another thread adds meanwhile would count as earlier.
+        newest = self.newest(key)
         start_offset = max(offset, self.start_offset)
         found = self._store.entries(key, start_offset, 0, 1, reverse=False)
         if found:
             return found[0].version
-        newest = self.newest(key)
         return 0 if newest is None else newest.version + 1
 
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> Sequence[bytes]:

@@ -7,7 +7,9 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, PRESENT, WrongExpectedVersion
+from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.eventstore import AsyncEventStore, NewEvent
+from quorumlog.log.key_index.index import KeyIndex
 
 DAY = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -73,6 +75,38 @@ def test_the_time_of_the_append_counts(store):
     before = events[0].time - timedelta(milliseconds=1)
     for moment in (DAY, before, *(each.time for each in events), datetime.max.replace(tzinfo=UTC)):
         assert as_of(store, moment)[0] == [each.data for each in events if each.time <= moment]
+
+
+async def test_an_append_to_a_topic_during_the_load_is_not_in_the_past(monkeypatch):
+    newest = AsyncTopicLog.newest
+
+    async def overtaken(log, key):
+        monkeypatch.undo()
+        await store.append("a", NewEvent(1, "added"))
+        return await newest(log, key)
+
+    async with quorumlog.connect_async("memory:") as client:
+        store = client.event_store("events")
+        await store.append("a", NewEvent(0, "added"))
+        [first] = (await store.load("a")).events
+        monkeypatch.setattr(AsyncTopicLog, "newest", overtaken)
+        assert (await lists_of(store).load("a", as_of=first.time)).state == [0]
+
+
+def test_an_append_to_an_embedded_log_during_the_load_is_not_in_the_past(monkeypatch):
+    newest = KeyIndex.newest
+
+    def overtaken(index, key):
+        monkeypatch.undo()
+        add(store, 1)
+        store.load("a")  # brings the index up to date
+        return newest(index, key)
+
+    with quorumlog.open_event_store(None) as store:
+        add(store, 0)
+        [first] = store.load("a").events
+        monkeypatch.setattr(KeyIndex, "newest", overtaken)
+        assert as_of(store, first.time) == ([0], 0)
 
 
 def test_a_state_whose_events_are_gone_is_not_invented(store):

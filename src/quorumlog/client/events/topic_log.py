@@ -162,6 +162,10 @@ class AsyncTopicLog:
         return KeyTail(list(reversed(page.records)), is_whole=page.next_version is None)
 
     async def version_at(self, key: bytes, offset: int) -> int:
+        # Asked first, or a record that is appended between the two calls would count as earlier.
+        newest = await self.newest(key)
+        if newest is None or newest.offset < offset:
+            return 0 if newest is None else newest.version + 1
         page = await self._keyed.read(
             self._topic,
             key,
@@ -171,10 +175,7 @@ class AsyncTopicLog:
             min_offset=offset,
             topic_id=await self._open(),
         )
-        if page.records:
-            return page.records[0].version
-        newest = await self.newest(key)
-        return 0 if newest is None else newest.version + 1
+        return page.records[0].version if page.records else newest.version + 1
 
     async def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
