@@ -240,9 +240,6 @@ class Quiescer:
         self._timer_at = self._clock.monotonic_s() + delay_s
 
     def _on_interval(self) -> None:
-        if self._config.is_alone and self.is_quiesced:
-            self._timer = None  # no other node waits for heartbeats
-            return
         now = self._clock.monotonic_s()
         late_s = max(0.0, now - self._timer_at)
         rest = self._rest
@@ -263,6 +260,9 @@ class Quiescer:
         # A node that sends heartbeats to this one knows it as a member. The members that are known
         # here may be out of date, and none of them may lead any more.
         self._send_heartbeats(self._protocol.nodes_in_contact() if leaderless else ())
+        if self._config.is_alone and self.is_quiesced and self._timer is not None:
+            self._timer.cancel()  # no other node waits for heartbeats
+            self._timer = None
 
     def _send_heartbeats(self, others: Iterable[NodeId] = ()) -> None:
         if self._work.frames:

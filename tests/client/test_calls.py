@@ -8,6 +8,7 @@ import pytest
 
 from quorumlog import TopicConfig
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.errors import (
     InvalidArgument,
     OffsetOutOfRange,
@@ -289,3 +290,33 @@ async def test_the_error_of_a_silent_node_names_the_time_limit_of_the_call(clust
         assert re.findall(r"[\d.]+ s\b", str(raised.value)) == ["10 s"], raised.value
     for node in cluster.nodes.values():
         cluster.loop.call_outside(0.0, node.resume)
+
+
+@pytest.mark.parametrize(
+    ("hangs_after_s", "expected"), [(9.5, "being built"), (1, "not responded")]
+)
+def test_a_last_attempt_with_little_time_does_not_hide_the_cause(
+    hangs_after_s, expected, monkeypatch
+):
+    call_once = Nodes.call_once
+
+    @on_nodes(1)
+    async def test(cluster, client):
+        await client.fetch("t", 0, 0)
+        hangs_at_s = cluster.loop.time() + hangs_after_s
+
+        async def refuse(self, address, method, request, response_type, timeout_s):
+            if not method.endswith("/Fetch"):
+                return await call_once(self, address, method, request, response_type, timeout_s)
+            if cluster.loop.time() > hangs_at_s:
+                await asyncio.sleep(timeout_s)
+                raise OutcomeUnknown("the node has not responded")
+            error = Unavailable("the index is being built")
+            error.is_answer = True
+            raise error
+
+        monkeypatch.setattr(Nodes, "call_once", refuse)
+        with pytest.raises((OutcomeUnknown, Unavailable), match=expected):
+            await client.fetch("t", 0, 0)
+
+    test()

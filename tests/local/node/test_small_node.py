@@ -16,6 +16,7 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Executors, Resources
+from quorumlog.replication.quiescence.quiescer import Quiescer
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from support.virtual_time import simulated
@@ -102,6 +103,18 @@ async def test_a_waiting_consumer_lets_the_node_sleep_and_gets_the_next_record()
             await client.append_at("t", 0, 0, [b"a"])
             assert [record.value for record in await waiting] == [b"a"]
             assert not node.core.host.idleness.is_idle
+
+
+@simulated
+async def test_the_timer_of_heartbeats_fires_only_once_after_a_write(monkeypatch):
+    async with node_and_client() as (_, client):
+        await client.create_topic("t")
+        await asyncio.sleep(3)
+        fired, fire = [], Quiescer._on_interval
+        monkeypatch.setattr(Quiescer, "_on_interval", lambda self: fired.append(fire(self)))
+        await client.append_at("t", 0, 0, [b"a"])
+        await asyncio.sleep(1)
+        assert len(fired) == 1
 
 
 @simulated

@@ -25,7 +25,7 @@ from google.protobuf.message import Message
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
+from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes, attempt_limit_s
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
@@ -33,8 +33,10 @@ from quorumlog.errors import (
     NodeTooOld,
     NotFound,
     NotLeader,
+    OutcomeUnknown,
     QuorumlogError,
     TopicRecreated,
+    Unavailable,
     UnknownGroup,
     UnknownTopic,
 )
@@ -77,6 +79,14 @@ class _Call(Generic[MessageT]):
     failures: int = 0
     failed_address: str | None = None
     failure: QuorumlogError | None = None
+
+
+def _says_less(error: QuorumlogError, limit_s: float, earlier: QuorumlogError) -> bool:
+    """Whether ``error`` only says that the last attempt of a call, which had little time, got no
+    response, while a node has named a cause before. That error must leave the outcome open too."""
+    is_silence = isinstance(error, OutcomeUnknown) and not error.is_answer
+    is_cause = type(earlier) is Unavailable and earlier.is_answer and not earlier.is_definite
+    return is_silence and is_cause and limit_s < FIRST_ATTEMPT_TIMEOUT_S / 2
 
 
 class LeaderCalls:
@@ -215,7 +225,8 @@ class LeaderCalls:
                     if hint not in (None, address, avoid, followed):
                         followed = hint
                         continue
-                    call.failure = error
+                    if call.failure is None or not _says_less(error, limit_s, call.failure):
+                        call.failure = error
             backoff = backoff or Backoff(*BACKOFF_S, self._rng)
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(call.timeout_s):
