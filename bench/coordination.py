@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from bench.etcd import EtcdClient, etcd_cluster, etcd_version
 from bench.figures import Figure, Scale
+from bench.peers.processes import servers_memory_bytes
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient
@@ -49,7 +50,15 @@ def measure_coordination(directory: Path, scale: Scale) -> list[Figure]:
         etcd_cluster(directory / "etcd") as etcd,
         asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
     ):
-        return runner.run(_measure(cluster.servers, etcd.leader() if etcd else None, scale))
+        figures = runner.run(_measure(cluster.servers, etcd.leader() if etcd else None, scale))
+        ours, peer = (servers_memory_bytes(directory / it) / 2**20 for it in ("cluster", "etcd"))
+        memory = Figure(
+            "Memory of three nodes",
+            f"{_CONFIGURED}; after these runs, without the page cache",
+            f"{ours:,.0f} MiB",
+            f"etcd {etcd_version()}: {peer:,.0f} MiB" if etcd else _NO_ETCD,
+        )
+    return [*figures, memory]
 
 
 async def _measure(servers: Sequence[str], etcd: str | None, scale: Scale) -> list[Figure]:

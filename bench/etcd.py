@@ -8,7 +8,7 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,9 +19,10 @@ from examples.local_cluster import free_address
 from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
 from quorumlog.runtime.varints import read_varint, varint
 
+PUT: Final = "/etcdserverpb.KV/Put"
+
 _MEMBERS: Final = 3
 _START_TIMEOUT_S: Final = 20.0
-_PUT: Final = "/etcdserverpb.KV/Put"
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
 
 
@@ -53,9 +54,15 @@ class EtcdCluster:
             time.sleep(0.1)
         raise TimeoutError(f"etcd has no leader after {_START_TIMEOUT_S:.0f} s")
 
+    def kill(self, address: str) -> None:
+        """Send SIGKILL to the member at ``address``."""
+        self._servers.kill(_name(self.addresses.index(address)))
+
 
 @contextlib.contextmanager
-def etcd_cluster(directory: Path) -> Iterator[EtcdCluster | None]:
+def etcd_cluster(
+    directory: Path, tuning: Mapping[str, object] | None = None
+) -> Iterator[EtcdCluster | None]:
     """Three members with their data in ``directory``, or None where etcd is not installed."""
     program = shutil.which("etcd")
     if program is None:
@@ -74,6 +81,7 @@ def etcd_cluster(directory: Path) -> Iterator[EtcdCluster | None]:
                 "listen-peer-urls": f"http://{peer}",
                 "initial-advertise-peer-urls": f"http://{peer}",
                 "initial-cluster": everybody,
+                **(tuning or {}),
             }
             flags = [f"--{name}={value}" for name, value in arguments.items()]
             servers.start(_name(number), program, *flags)
@@ -95,18 +103,27 @@ class EtcdClient:
 
     def __init__(self, address: str) -> None:
         self._channel = open_channel(address, CLIENT_OPTIONS)
-        self._put = self._channel.unary_unary(_PUT)
+        self._put = self._channel.unary_unary(PUT)
         self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
         self._lock = self._channel.unary_unary("/v3lockpb.Lock/Lock")
         self._unlock = self._channel.unary_unary("/v3lockpb.Lock/Unlock")
 
-    async def put(self, value: bytes, key: bytes = b"bench") -> None:
+    async def put(
+        self, value: bytes, key: bytes = b"bench", timeout_s: float | None = None
+    ) -> None:
         """Returns when a majority has it on disk."""
-        await self._put(_field(1, key) + _field(2, value))
+        await self._put(put_request(key, value), timeout=timeout_s)
 
     async def get(self, key: bytes) -> object:
         """A linearizable read. The response is not decoded."""
         return await self._range(_field(1, key))
+
+    async def count(self, first: bytes, end: bytes) -> int:
+        """The number of keys in a range."""
+        count_only = _field(9, 1)
+        return int(
+            _fields(await self._range(_field(1, first) + _field(2, end) + count_only)).get(4, 0)
+        )
 
     async def grant(self, ttl_s: int) -> int:
         """The id of a new lease."""
@@ -122,6 +139,10 @@ class EtcdClient:
 
     async def close(self) -> None:
         await self._channel.close()
+
+
+def put_request(key: bytes, value: bytes) -> bytes:
+    return _field(1, key) + _field(2, value)
 
 
 def _field(number: int, value: bytes | int) -> bytes:

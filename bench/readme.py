@@ -12,13 +12,14 @@ QUOTED_PARTS: Final = ("peers", "steady", "directory")
 
 _OURS: Final = "quorumlog"
 _WITHOUT_FSYNC: Final = "Kafka without fsync"
-_SYSTEMS: Final = (_OURS, "Kafka", _WITHOUT_FSYNC, "JetStream", "SQLite")
+_SYSTEMS: Final = (_OURS, "Kafka", _WITHOUT_FSYNC, "JetStream", "etcd", "SQLite")
 PEER_ROWS: Final = {
     "one record, p50": "Send one record and wait, p50",
     "produce one by one": "Produce 100 B, a call for each record",
     "produce 1 KiB": "Produce 1 KiB in batches",
     "leader killed": "Failover after `kill -9`",
     "consume one-record batches": "100 B that were sent one at a time",
+    "consume 100 B": "100 B that were sent in batches",
     "consume 1 KiB": "1 KiB that were sent in batches",
 }
 
@@ -52,6 +53,7 @@ def summary(page: str) -> str:
         "Replay": replays,
         "Embedded event store": [
             ("Load and append, exclusive directory", _command(directory, "exclusive")),
+            ("The same, with streams in no cache", _command(directory, "in no cache")),
             ("Load and append, shared directory", _command(directory, "1 process")),
         ],
     }
@@ -93,7 +95,7 @@ def _steady(steady: str, load: str, column: str) -> dict[str, str]:
 def _command(directory: str, situation: str) -> dict[str, str]:
     """The first such row."""
     for row in first_table(directory):
-        if row["what"].startswith("Load a stream") and row["configured"].startswith(situation):
+        if row["what"].startswith("Load a stream") and situation in row["configured"]:
             peer, _, figures = row["compared"].partition("SQLite (")
             library = " (`eventsourcing`)" if "`eventsourcing`" in peer else ""
             return {

@@ -27,12 +27,13 @@ Cell = tuple[System, Load]
 _SYSTEMS_OF: Final[dict[Load, Sequence[System]]] = {
     # The many small requests of the tools continue Kafka's warm-up.
     tools.LOAD: (PORT, KAFKA, KAFKA_DEFAULT),
-    steady.LOW_RATE: (NATIVE,),
-    steady.ONE_PARTITION: (NATIVE, KAFKA_DEFAULT, KAFKA, JETSTREAM),
+    steady.LOW_RATE: (NATIVE, JETSTREAM),
+    steady.ONE_PARTITION: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
     steady.MANY_PARTITIONS: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
     # A load that Kafka may not carry is its last one, so that no other one meets the backlog.
     steady.HIGH_RATE: (NATIVE, KAFKA_DEFAULT, KAFKA, JETSTREAM),
     steady.SLOW_DISK: (NATIVE,),
+    steady.MOST_PARTITIONS: (NATIVE,),
 }
 CELLS: Final = [(system, load) for load, systems in _SYSTEMS_OF.items() for system in systems]
 

@@ -64,8 +64,9 @@ ONE_PARTITION: Final = SteadyLoad(2_000, 1)
 MANY_PARTITIONS: Final = SteadyLoad(2_000, 100)
 HIGH_RATE: Final = SteadyLoad(10_000, 100)
 LOW_RATE: Final = SteadyLoad(200, 100)
-SLOW_DISK: Final = SteadyLoad(10_000, 1_000, on_slow_disk=True)
-LOADS: Final = (LOW_RATE, ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, SLOW_DISK)
+SLOW_DISK: Final = SteadyLoad(10_000, 100, on_slow_disk=True)
+MOST_PARTITIONS: Final = SteadyLoad(10_000, 1_000, on_slow_disk=True)
+LOADS: Final = (LOW_RATE, ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, SLOW_DISK, MOST_PARTITIONS)
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,9 @@ _RECORD_BYTES: Final = 1024
 _WARM_UP_SHARE: Final = 0.2
 """Of the records of a run."""
 
-_TOOL_LIMIT_S: Final = 90.0
+_TOOL_LIMIT_S: Final = 180.0
+"""With fsync, Kafka can take 40 s for a run of the producer."""
+
 _NO_RECORD_LIMIT_MS: Final = 30_000
 
 

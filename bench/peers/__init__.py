@@ -1,4 +1,4 @@
-"""The same work done by quorumlog, Kafka and NATS JetStream: ``make bench ONLY=peers``.
+"""The same work done by quorumlog, Kafka, NATS JetStream and etcd: ``make bench ONLY=peers``.
 
 ``steps`` says what is measured, ``measure`` how, and ``system`` what each system provides for it.
 """
@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Final
 
 from bench.figures import FULL, Scale
-from bench.peers import jetstream, kafka, plot, quorumlog, table
+from bench.peers import etcd, jetstream, kafka, plot, quorumlog, table
 from bench.peers.measure import compare
 from bench.peers.results import Comparison
 from bench.report import Report
 
-SYSTEMS: Final = (quorumlog.SYSTEM, kafka.SYSTEM, jetstream.SYSTEM)
+SYSTEMS: Final = (quorumlog.SYSTEM, kafka.SYSTEM, jetstream.SYSTEM, etcd.SYSTEM)
 RESULTS: Final = Path(".run/peers.json")
 
 

@@ -14,11 +14,10 @@ from typing import Final
 from bench.figures import Scale
 from bench.peers.results import STILL_FASTER, Comparison
 from bench.peers.steps import (
-    LARGE_STOCK,
     OUTAGE,
     RUN_S,
-    SINGLE_STOCK,
     SMALL,
+    STOCKS,
     Ledger,
     Step,
     Stock,
@@ -144,7 +143,7 @@ class _Measurer:
         """Returns the stocks that have all their records."""
         await self._heat(cluster, variant)  # a cold JVM would take minutes for the small requests
         filled = []
-        for stock in (SINGLE_STOCK, LARGE_STOCK):
+        for stock in STOCKS:
             say(f"filling {stock.topic}")
             count = math.ceil(stock.records * self._scale.factor)
             with self._noting(f"{variant.system}, filling {stock.topic}"):

@@ -46,27 +46,32 @@ SINGLE_P99: Final = Column("one record, p99", " ms")
 PRODUCE_EACH: Final = Column("produce one by one", "/s")
 PRODUCE_LARGE: Final = Column("produce 1 KiB", "/s")
 REPLAY: Final = Column("consume one-record batches", "/s")
+CONSUME_SMALL: Final = Column("consume 100 B", "/s")
 CONSUME_LARGE: Final = Column("consume 1 KiB", "/s")
 OUTAGE: Final = Column("leader killed", " s")
 
 COLUMNS: Final = (
     *(SINGLE_P50, SINGLE_P99, PRODUCE_EACH, PRODUCE_LARGE),
-    *(REPLAY, CONSUME_LARGE, OUTAGE),
+    *(REPLAY, CONSUME_SMALL, CONSUME_LARGE, OUTAGE),
 )
 
 
 class Stock(NamedTuple):
     """A topic for readers, which has the same records in every system."""
 
+    column: Column
     topic: str
     value: bytes
     records: int
     singly: bool = False
 
 
-LARGE_STOCK: Final = Stock("stock-large", LARGE, 400_000)
-SINGLE_STOCK: Final = Stock("stock-single", SMALL, 200_000, singly=True)
+LARGE_STOCK: Final = Stock(CONSUME_LARGE, "stock-large", LARGE, 400_000)
+SMALL_STOCK: Final = Stock(CONSUME_SMALL, "stock-small", SMALL, 400_000)
+SINGLE_STOCK: Final = Stock(REPLAY, "stock-single", SMALL, 200_000, singly=True)
 """It is shorter, because it takes a request for each record to fill it."""
+
+STOCKS: Final = (SINGLE_STOCK, SMALL_STOCK, LARGE_STOCK)
 
 
 class Ledger:
@@ -130,8 +135,8 @@ class _Produce(Step):
 class _Consume(Step):
     """Reads the same records again until the time is over. A shorter run reads fewer of them."""
 
-    def __init__(self, column: Column, stock: Stock, name: str, way: Bulk) -> None:
-        super().__init__([column], stock.topic, name)
+    def __init__(self, stock: Stock, name: str, way: Bulk) -> None:
+        super().__init__([stock.column], stock.topic, name)
         self._stock = stock
         self._way = way
 
@@ -179,8 +184,8 @@ def writers_of(client: Client, prefix: str, ledger: Ledger) -> Iterator[list[Ste
 def readers_of(client: Client, stocks: Sequence[Stock]) -> Iterator[list[Step]]:
     """As :func:`writers_of`. ``stocks`` are those that the cluster has."""
     for stock in stocks:
-        column, ways = (REPLAY, client.read_each) if stock.singly else (CONSUME_LARGE, client.read)
-        yield [_Consume(column, stock, *way) for way in ways.items()]
+        ways = client.read if stock is LARGE_STOCK else client.read_each
+        yield [_Consume(stock, *way) for way in ways.items()]
 
 
 async def single_latencies(send: Single, topic: str, value: bytes, seconds: float) -> list[float]:

@@ -28,7 +28,7 @@ from support.benchmark_pages import ROOT, copy_pages, number_in, section_of, tab
 
 ROUNDS = 3
 SCALE = Scale(repeats=ROUNDS, factor=0.001)
-READS = {steps.REPLAY, steps.CONSUME_LARGE}
+READS = {steps.REPLAY, steps.CONSUME_SMALL, steps.CONSUME_LARGE}
 RATES = {steps.PRODUCE_EACH, steps.PRODUCE_LARGE, *READS}
 
 
@@ -382,6 +382,14 @@ def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comp
     assert "A peer also leads in *one record, p99* (Kafka).\n" in (pages / "README.md").read_text()
 
 
+def test_the_readme_has_etcd_where_it_leads(pages, comparison):
+    comparison.versions["etcd"] = "3.4"
+    comparison.figures[Variant("etcd")] = {steps.OUTAGE: [0.3] * 3}
+    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    check_readme(pages)
+    assert "| 0.40 s | 2.50 s | 9.00 s |  | **0.30 s** |" in (pages / "README.md").read_text()
+
+
 def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
     pages, comparison, monkeypatch
 ):
@@ -427,7 +435,9 @@ def test_the_readme_has_the_event_store_in_both_kinds_of_directory():
 | Load a stream | exclusive; in no cache | 1/s; CPU | 0.5 x `eventsourcing` on SQLite (2/s; CPU) |
 | Load a stream | 1 process; streams | 500/s; CPU | 0.25 x SQLite (2,000/s; CPU) |
 <!-- end of directory -->"""
-    assert readme.summary(page).splitlines()[-2:] == [
-        "| Load and append, exclusive directory | **900/s** |  |  |  | 800/s (`eventsourcing`) |",
-        "| Load and append, shared directory | 500/s |  |  |  | **2,000/s** |",
+    assert readme.summary(page).splitlines()[-3:] == [
+        "| Load and append, exclusive directory | **900/s** |  |  |  |  | "
+        "800/s (`eventsourcing`) |",
+        "| The same, with streams in no cache | 1/s |  |  |  |  | **2/s (`eventsourcing`)** |",
+        "| Load and append, shared directory | 500/s |  |  |  |  | **2,000/s** |",
     ]
