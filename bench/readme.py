@@ -23,9 +23,6 @@ PEER_ROWS: Final = {
     "consume 1 KiB": "1 KiB that were sent in batches",
 }
 
-_Row = tuple[str, dict[str, str]]
-"""A title, and the figure of each system that has one."""
-
 
 def summary(page: str) -> str:
     """The same rows whichever system leads in them.

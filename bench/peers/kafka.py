@@ -91,8 +91,10 @@ _ONE_RECORD_BATCHES: Final = {
     "linger.ms": 0,
     "enable.idempotence": False,
     "acks": 1,
+    "max.in.flight": 500,
 }
-"""An idempotent producer would have only five batches in flight. Their size is the same."""
+"""An idempotent producer would have only five batches in flight. Their size is the same. Without a
+limit, requests could time out in the queue, and be stored twice."""
 
 _CONSUMER: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
 """By default, a consumer whose queue is full does not fetch for a second."""

@@ -33,7 +33,7 @@ WARM_UP_RUN_S: Final = 0.4
 _TRIALS: Final = 2
 _MOST_WARM_UP_RUNS: Final = 8
 _RUN_LIMIT_S: Final = 30.0
-_FILL_LIMIT_S: Final = 150.0
+_FILL_LIMIT_S: Final = 240.0
 _MOST_LOST_S: Final = 70.0
 """When failures have taken this time, a cluster is given up, so that the others keep their time."""
 
