@@ -55,8 +55,8 @@ class NodeSession(Session):
         super().__init__(node.services.methods)
         self._context = process.context()
 
-    def data_received(self, data):
-        asyncio.get_running_loop().call_soon(super().data_received, data, context=self._context)
+    def arrived(self, *frame):
+        asyncio.get_running_loop().call_soon(super().arrived, *frame, context=self._context)
 
 
 class World:
