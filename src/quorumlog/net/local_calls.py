@@ -195,13 +195,6 @@ class Link(asyncio.Protocol):
         except ProtocolError:
             self.abort()
 
-    def frame_received(self, kind: int, call: int, payload: bytes) -> None:
-        """As ``data_received``, for a frame from the ``pass_frame`` of the other side."""
-        try:
-            self.arrived(kind, call, payload)
-        except ProtocolError:
-            self.abort()
-
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle a frame. ProtocolError ends the connection."""
 

@@ -1,5 +1,7 @@
 """Calls that the calling thread hands to a node in its process."""
 
+import errno
+import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -10,8 +12,11 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, Closed, InvalidArgument, Unavailable, WrongExpectedVersion
+from quorumlog.errors import UnusableDirectory
 from quorumlog.eventstore import NewEvent
+from quorumlog.local.files.unchanged import UnchangedDirectory
 from quorumlog.local.in_process.handed_calls import _HandedCall
+from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.background_loop import _Call
@@ -151,3 +156,71 @@ def test_close_ends_the_call_of_another_thread(client, store, monkeypatch):
         client.close()
         with pytest.raises(Closed):
             call.result()
+
+
+def test_a_request_that_cannot_be_handed_over_is_not_awaited(client, store, monkeypatch):
+    class Loop:
+        def call_soon_threadsafe(self, *arguments):
+            raise RecursionError
+
+        def is_closed(self):
+            return False
+
+    connector = connector_of(client)
+    monkeypatch.setattr(connector._direct, "_target", (Loop(), connector._link))
+    monkeypatch.setattr(_HandedCall, "_wait", lambda *_: pytest.fail("no response can arrive"))
+    with pytest.raises(RecursionError):
+        store.load("s")
+
+
+def test_a_new_logging_handler_may_append_while_the_event_loop_logs(store, monkeypatch):
+    logger, written = logging.Logger("program"), []
+
+    class Handler(logging.Handler):
+        def emit(self, record):
+            store.append("log", NewEvent(record.msg, "Logged"))
+            written.append(record.msg)
+
+    def log_and_send(call):
+        if handler.filters:  # otherwise this thread would wait for the handler's lock for ever
+            logger.error("in the loop")
+        send(call)
+
+    send, handler = _HandedCall._send, Handler()
+    logger.addHandler(handler)
+    once(monkeypatch, _HandedCall, "_send", log_and_send)
+    logger.error("in the program")
+    wait_for("both records", lambda: len(written) == 2)
+    assert written == ["in the program", "in the loop"]
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_an_error_at_the_arrival_of_a_frame_ends_the_connection(
+    client, store, monkeypatch, is_direct
+):
+    def fail(*arguments):
+        raise KeyError
+
+    link = connector_of(client)._link
+    once(monkeypatch, Session, "arrived", fail)
+    assert len(store.load("s") if is_direct else client.list_topics()) == 1
+    assert link.ended.is_set()
+
+
+def test_a_reader_that_cannot_check_its_directory_stops_and_says_why(tmp_path, monkeypatch):
+    def fail(directory):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    address = f"file:{tmp_path}/data?exclusive=1"
+    with quorumlog.connect(address) as writer:
+        writer.event_store("e").append("s", NewEvent({}, "Opened"))
+    with quorumlog.connect(f"{address}&mode=ro") as reader:
+        store = reader.event_store("e")
+        assert len(store.load("s")) == len(store.load("s")) == 1
+        (node,) = (node for key, node in node_thread().nodes.items() if str(tmp_path) in repr(key))
+        with monkeypatch.context() as patch:
+            patch.setattr(UnchangedDirectory, "_present_stamp", fail)
+            with pytest.raises(UnusableDirectory, match="Too many open files"):
+                store.load("s")
+        assert node._open is None
+        assert len(store.load("s")) == 1

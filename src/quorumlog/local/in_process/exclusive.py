@@ -147,7 +147,10 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
             raise _in_use(path)
 
     def is_unchanged() -> bool:
-        return not directory.has_changed()
+        try:
+            return not directory.has_changed()
+        except OSError:
+            return False  # the next start reports the error, if it lasts
 
     return OpenNode(node, may_receive=is_unchanged, may_respond=is_unchanged)
 

@@ -15,6 +15,7 @@ from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.calling_thread import Interruption
+from quorumlog.runtime.log_relay import guard_handlers
 from quorumlog.signal_handlers import reraise_interruption
 
 _STEP_S: Final = 0.5
@@ -73,6 +74,7 @@ class _HandedCall:
     # -- in the calling thread ------------------------------------------------------------------
 
     def run(self, timeout_s: float) -> bytes | QuorumlogError | None:
+        guard_handlers()
         self._call_soon(self._send)
         first_s = min(timeout_s / 2, _STEP_S)
         if not self._wait(first_s):
@@ -93,7 +95,9 @@ class _HandedCall:
     def _call_soon(self, function: Callable[..., None], *arguments: object) -> None:
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
-        except RuntimeError as error:  # the client has just closed its event loop
+        except RuntimeError as error:
+            if not self._loop.is_closed():
+                raise  # such as RecursionError. Nothing would end the wait for this call.
             reraise_interruption(error)
 
     # -- in the event loop ----------------------------------------------------------------------

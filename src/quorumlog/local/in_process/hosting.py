@@ -28,7 +28,8 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.net.local_calls import FrameDecoder, Link
 from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.signal_handlers import reraise_interruption
 
 _log = get_logger(__name__)
 
@@ -281,9 +282,19 @@ class _PipeEnd(asyncio.Transport):
         if self._is_closing:
             return
         if self._shares_loop:
-            self._other.frame_received(kind, call, payload)
+            self._deliver(kind, call, payload)
         else:
-            self.call_other(self._other.frame_received, kind, call, payload)
+            self.call_other(self._deliver, kind, call, payload)
+
+    def _deliver(self, kind: int, call: int, payload: bytes) -> None:
+        """Runs in the event loop of ``other``. As on a socket, its error ends the connection. The
+        sender must not get that error: it would leave its call without an outcome."""
+        try:
+            self._other.arrived(kind, call, payload)
+        except Exception as error:
+            reraise_interruption(error)
+            _log.error("frame_failed", error=error_text(error), exc_info=error)
+            self._other.abort()
 
     def get_write_buffer_size(self) -> int:
         return 0
