@@ -99,7 +99,9 @@ class Session(Link):
                 raise ProtocolError(f"call {call} is open already")
             if kind == calls.OPEN:
                 self._streams[call] = Messages(self, call)
-            self._tasks[call] = asyncio.get_running_loop().create_task(self._serve(call, payload))
+            serving = asyncio.get_running_loop().create_task(self._serve(call, payload))
+            if not serving.done():  # the program's loop may start its tasks eagerly
+                self._tasks[call] = serving
         elif kind == calls.CANCEL:
             task = self._tasks.get(call)
             if task is not None:

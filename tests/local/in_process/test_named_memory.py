@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import quorumlog
+from quorumlog.local import sessions
 
 
 @pytest.fixture
@@ -80,3 +81,16 @@ assert os.waitpid(child, 0)[1] == 0
 assert len(client.list_topics()) == 1
 """
     subprocess.run([sys.executable, "-c", program], timeout=120, check=True)
+
+
+def test_calls_that_end_at_once_in_an_eager_loop_do_not_count_as_open(monkeypatch):
+    monkeypatch.setattr(sessions, "MAX_CALLS", 10)
+
+    async def application():
+        # Python 3.11 has no eager tasks.
+        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
+        async with quorumlog.connect_async("memory:", request_timeout_s=5) as client:
+            store = client.event_store("events")
+            return [len(await store.load("a")) for _ in range(30)]
+
+    assert asyncio.run(application()) == [0] * 30
