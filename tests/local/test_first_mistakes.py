@@ -53,3 +53,13 @@ def test_append_says_how_to_pass_events(append, advice):
         with pytest.raises(quorumlog.QuorumlogError, match=re.escape(advice)):
             append(store)
         assert not len(store.load("a"))
+
+
+def test_a_reader_of_a_bare_event_store_learns_what_the_directory_is(tmp_path):
+    with quorumlog.open_event_store(tmp_path) as store:
+        store.append("a", NewEvent({}, "made"))
+    with (
+        pytest.raises(quorumlog.UnusableDirectory, match="open_event_store"),
+        quorumlog.connect(f"file:{tmp_path}?mode=ro") as client,
+    ):
+        client.list_topics()

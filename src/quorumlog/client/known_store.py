@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from quorumlog.errors import DirectoryChanged, UnusableDirectory
+from quorumlog.log.segments.paths import KEY_INDEX_NAME
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.runs import Run, includes, read_runs
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
@@ -105,6 +106,11 @@ class KnownStore:
                 "databases or other files: choose another path"
             )
         elif self.mode != "rwc" and not _has_store(path):
+            if os.path.exists(f"{path}/{KEY_INDEX_NAME}"):
+                raise UnusableDirectory(
+                    f"{path} is a log of quorumlog.open or open_event_store, and has no topics: "
+                    "`quorumlog log dump` prints it, and `quorumlog import` makes a topic of it"
+                )
             what = "has no data" if os.path.exists(path) else "does not exist"
             raise UnusableDirectory(
                 f"{path} {what}: check the path. A program creates the data if it connects without "
