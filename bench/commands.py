@@ -41,7 +41,7 @@ from eventsourcing.domain import Aggregate, triggers
 
 import quorumlog
 from bench.partitions import process_usage
-from quorumlog.eventstore import Event, EventTypes
+from quorumlog.eventstore import Event, EventStore, EventTypes
 
 SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS events (position INTEGER PRIMARY KEY, id BLOB UNIQUE, "
@@ -89,19 +89,28 @@ class _Account:
 @contextmanager
 def on_directory(path: Path, work: Work, *, exclusive: bool = False) -> Iterator[Command]:
     with quorumlog.connect(path, exclusive=exclusive) as client:
-        store = client.event_store("accounts", types=_types)
-        accounts = store.aggregates(_Account, _Account.apply)
+        yield _command_on(client.event_store("accounts", types=_types), work)
 
-        def execute(stream: str) -> None:
-            accounts.execute(stream, _Account.deposit)
 
-        def load_and_append(stream: str) -> None:
-            account, loaded = _Account(), store.load(stream)
-            for event in loaded.events:
-                account.apply(event)
-            store.append(stream, account.deposit(), expected=loaded.version)
+@contextmanager
+def on_bare_log(path: Path, work: Work) -> Iterator[Command]:
+    with quorumlog.open_event_store(path, types=_types) as store:
+        yield _command_on(store, work)
 
-        yield execute if work is Work.EXECUTE else load_and_append
+
+def _command_on(store: EventStore, work: Work) -> Command:
+    accounts = store.aggregates(_Account, _Account.apply)
+
+    def execute(stream: str) -> None:
+        accounts.execute(stream, _Account.deposit)
+
+    def load_and_append(stream: str) -> None:
+        account, loaded = _Account(), store.load(stream)
+        for event in loaded.events:
+            account.apply(event)
+        store.append(stream, account.deposit(), expected=loaded.version)
+
+    return execute if work is Work.EXECUTE else load_and_append
 
 
 class _LibraryAccount(Aggregate):

@@ -26,10 +26,12 @@ from bench.commands import (
     SCHEMA,
     ColdRound,
     Cost,
+    Opener,
     Round,
     Work,
     create_database,
     new_streams,
+    on_bare_log,
     on_directory,
     on_eventsourcing,
     on_sqlite,
@@ -82,15 +84,16 @@ def measure_directory(directory: Path, scale: Scale) -> list[Figure]:
 
 def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
     return {
-        "exclusive": _exclusive,
+        "exclusive": partial(_recent_streams, _ON_EXCLUSIVE, "exclusive"),
         "exclusive-cold": _exclusive_cold,
+        "bare-log": partial(_recent_streams, on_bare_log, "`open_event_store`"),
         "calls": _calls,
         "execute-1": partial(_commands, Work.EXECUTE, 1, "0.6 x"),
         "execute-4": partial(_commands, Work.EXECUTE, 4, "1 x"),
         "load-1": partial(_commands, Work.LOAD_AND_APPEND, 1, "0.33 x"),
         "load-4": partial(_commands, Work.LOAD_AND_APPEND, 4, "0.6 x"),
         "script-shared": partial(_script, "", "it starts a node", "at most 8 x"),
-        "script-exclusive": partial(_script, "?exclusive=1", "exclusive", "at most 6 x"),
+        "script-exclusive": partial(_script, "?exclusive=1", "exclusive", "at most 8 x"),
         "script-second": _second_script,
         "subscription": _subscription,
         "kill-node": partial(_failover, kills_both=False),
@@ -99,14 +102,14 @@ def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
     }
 
 
-def _exclusive(path: Path, scale: Scale) -> Figure:
+def _recent_streams(opener: Opener, store: str, path: Path, scale: Scale) -> Figure:
     work, accounts = Work.LOAD_AND_APPEND, scale.count(_ACCOUNTS)
     with _SPAWN.Manager() as manager, ProcessPoolExecutor(1, _SPAWN) as pool:
         size = manager.Barrier(1), accounts, _DURATION_S * scale.factor
-        on_node = Round(_ON_EXCLUSIVE, path, work, *size)
+        on_node = Round(opener, path, work, *size)
         on_file = Round(on_eventsourcing, path.with_suffix(".db"), work, *size)
         own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
-    return _against_eventsourcing("recently used", own, peer)
+    return _against_eventsourcing(store, "recently used", own, peer)
 
 
 def _exclusive_cold(path: Path, scale: Scale) -> Figure:
@@ -121,10 +124,12 @@ def _exclusive_cold(path: Path, scale: Scale) -> Figure:
             lambda: pool.submit(on_node.run).result(),
             lambda: pool.submit(on_file.run).result(),
         )
-    return _against_eventsourcing("in no cache", own, peer)
+    return _against_eventsourcing("exclusive", "in no cache", own, peer)
 
 
-def _against_eventsourcing(streams: str, own: Sequence[Cost], peer: Sequence[Cost]) -> Figure:
+def _against_eventsourcing(
+    store: str, streams: str, own: Sequence[Cost], peer: Sequence[Cost]
+) -> Figure:
     work = Work.LOAD_AND_APPEND
     own_rates = [each.commands_per_s for each in own]
     peer_rates = [each.commands_per_s for each in peer]
@@ -132,7 +137,7 @@ def _against_eventsourcing(streams: str, own: Sequence[Cost], peer: Sequence[Cos
     peer_cpu_s = [each.program_cpu_s for each in peer]
     return Figure(
         _TITLES[work],
-        f"exclusive; streams of up to {work.events} events, {streams}",
+        f"{store}; streams of up to {work.events} events, {streams}",
         f"{median(own_rates):,.0f}/s; CPU time: {microseconds(median(own_cpu_s))}",
         f"{median_ratio(own_rates, peer_rates):.2f} x `eventsourcing` on SQLite "
         f"({median(peer_rates):,.0f}/s; CPU time: {microseconds(median(peer_cpu_s))}); "

@@ -52,6 +52,7 @@ def summary(page: str) -> str:
             ("Load and append, exclusive directory", _command(directory, "exclusive")),
             ("The same, with streams in no cache", _command(directory, "in no cache")),
             ("Load and append, shared directory", _command(directory, "1 process")),
+            ("Load and append, `open_event_store`", _command(directory, "open_event_store")),
         ],
     }
     rows = []
