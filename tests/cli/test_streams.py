@@ -125,7 +125,9 @@ def test_an_error_says_what_is_wrong(stream, line, code, message):
 def test_no_topic_is_created(address, capsys):
     for words in (["list", "typo"], ["read", "typo"], ["read", "typo", "a"]):
         assert run(["stream", *words, "--json", "--server", address]) == 1
-        assert json.loads(capsys.readouterr().err)["details"]["topic"] == "typo"
+        error = capsys.readouterr().err
+        assert json.loads(error)["details"]["topic"] == "typo"
+        assert "event store 'typo' does not exist" in error and "topic create" not in error
     with quorumlog.connect(address) as client:
         assert "typo" not in [topic.name for topic in client.list_topics()]
 

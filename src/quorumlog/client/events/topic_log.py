@@ -261,8 +261,10 @@ class AsyncTopicLog:
     async def _find_or_create(self) -> str:
         try:
             topic = await self._client.describe_topic(self._topic)
-        except UnknownTopic:
+        except UnknownTopic as error:
             if not self._may_create:
+                # Its usual advice would create a topic that cannot hold an event store.
+                error.args = (f"event store {self._topic!r} does not exist: check its name",)
                 raise
             topic = await self._client.create_topic(
                 self._topic, config={"key_index": True}, exist_ok=True
