@@ -1,6 +1,7 @@
 """A log in a list for the engine of tables, and short forms of commands."""
 
 import asyncio
+from collections.abc import Callable
 from collections.abc import Iterable
 from copy import deepcopy
 from typing import Any
@@ -24,6 +25,7 @@ class ListLog:
     def __init__(self) -> None:
         self.term = 1
         self.holds = False
+        self.on_change: Callable[[], None] = lambda: None
         self.batches: list[Batch] = []
         self._held: list[tuple[Batch, asyncio.Future[None]]] = []
         self._committed = Watermark(0)
@@ -55,6 +57,7 @@ class ListLog:
             self.batches.append(batch)
             self._committed.advance(batch.header.next_offset)
             outcome.set_result(None)
+            self.on_change()
 
     def lose(self, error: QuorumlogError) -> None:
         """Drop the appends that are not committed, and begin the next term."""
@@ -62,6 +65,7 @@ class ListLog:
         self.holds, held, self._held = False, self._held, []
         for _, outcome in held:
             outcome.set_exception(error)
+        self.on_change()
 
     async def confirm(self) -> None:
         if not self.term:
@@ -86,7 +90,9 @@ class StuckTargets:
 
 def server_of(log: ListLog, group: int = 1, targets: Any = None) -> TableServer:
     clock = SimClock(asyncio.get_running_loop())
-    return TableServer("t", group, log, targets or StuckTargets(), clock)
+    server = TableServer("t", group, log, targets or StuckTargets(), clock)
+    log.on_change = server.replica.log_changed
+    return server
 
 
 def transaction(*changes: pb.Change, **fields: Any) -> pb.Command:

@@ -23,6 +23,9 @@ from quorumlog.tables.state import TableState
 
 _log = get_logger(__name__)
 
+_IDLE_S: Final = 30.0
+"""A leader in a cluster makes a step at least this often, for work that only time makes due, such
+as packing idle transactional ids."""
 POLL_S: Final = 0.1
 _REST_S: Final = 0.02
 """Between two steps, so that one step covers many changes of a busy table."""
@@ -41,7 +44,7 @@ async def control(
 
     ``step`` returns the time after which it is due again, unless the duties of the table are woken
     before. None: nothing is due until then. ``broker/tables.py`` wakes them when the table, its
-    leader or a topic has changed, so an idle duty needs no timer.
+    leader or a topic has changed, so an idle duty need not poll.
     """
     log = replica.log
     warnings = RateLimit(_WARNING_INTERVAL_S)
@@ -53,6 +56,8 @@ async def control(
             # This node leads, and its state has caught up with the log.
             if log.term and replica.advance() and replica.term:
                 due_s = await step()
+                if due_s is None and not log.is_alone:
+                    due_s = _IDLE_S
             else:
                 follow()
                 due_s = POLL_S if log.term else None
