@@ -38,7 +38,8 @@ def address(tmp_path_factory):
         ]:
             client.event_store("odd", types=types).append("a", NewEvent(data, "t"))
         secret = NewEvent("secret", "t", subject="ada")
-        client.event_store("odd", subject_keys=path / "keys").append("a", secret)
+        with client.event_store("odd", subject_keys=path / "keys") as with_keys:
+            with_keys.append("a", secret)
         with client.producer("odd") as producer:
             headers = {RECORD_ID: bytes(16), "type": BINARY, "schema": b"x", "meta-a": BINARY}
             producer.send(BINARY, key=BINARY, headers=headers)

@@ -244,7 +244,11 @@ async def test_uploaded_records_on_the_wire(single, topic):
             await wire.produce(topic, batch_of(b"later", time_ms=5000))
             await system.wait_until_uploaded(topic, 3)
             seen("the start", found(await wire.offset_at(topic, EARLIEST)), 0)
-            seen("a search by time", found(await wire.offset_at(topic, 2000)), 2)
+            searched = found(await wire.offset_at(topic, 2000))
+            if searched == "REQUEST_TIMED_OUT" and system.name == "Kafka":
+                # Its search in remote storage sometimes gets no result, and its clients retry.
+                searched = found(await wire.offset_at(topic, 2000))
+            seen("a search by time", searched, 2)
             seen("a repeated batch", await producer.send(0, count=2), 0)
             seen("the next batch", await producer.send(2), 3)
         seen("the offsets", [offset for offset, _ in await system.stored(topic)], [0, 1, 2, 3])
