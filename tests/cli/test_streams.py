@@ -128,7 +128,8 @@ def test_no_topic_is_created(address, capsys):
         assert run(["stream", *words, "--json", "--server", address]) == 1
         error = capsys.readouterr().err
         assert json.loads(error)["details"]["topic"] == "typo"
-        assert "event store 'typo' does not exist" in error and "topic create" not in error
+        assert "event store 'typo' does not exist" in error
+        assert "topic create" not in error
     with quorumlog.connect(address) as client:
         assert "typo" not in [topic.name for topic in client.list_topics()]
 

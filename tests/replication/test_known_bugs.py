@@ -17,6 +17,7 @@ from quorumlog.replication.core import (
     raft,
     reads,
 )
+from quorumlog.replication.core.messages import AppendRequest
 from sim.mutant import Edit, Mutant, find_failing_seed
 from sim.mutants import MUTANTS
 from sim.raft.conditions import (
@@ -25,7 +26,8 @@ from sim.raft.conditions import (
     draw_slow_disk_conditions,
 )
 from sim.raft.lockstep import Lockstep
-from sim.raft.script import replay
+from sim.raft.memory_log import batches_of
+from sim.raft.script import ScriptedGroup, replay
 
 SEEDS = 60
 
@@ -127,6 +129,12 @@ BUGS_FOR_SCRIPTS = [
             "(request.last_term, request.last_index) >= (log.last_term, log.last_index)",
             "request.last_index >= log.last_index",
         ),
+    ),
+    Mutant(
+        "the usual request does not renew the promise to the leader",
+        raft.RaftCore,
+        "extend",
+        Edit("self._promised_until = now + self._config.election_timeout_s", "pass"),
     ),
 ]
 """Bugs that break no guarantee by themselves, or only in conditions that are too rare for random
@@ -356,26 +364,11 @@ BUGS_FOR_RANDOM_GROUPS = [
         within=SEEDS,
     ),
     Mutant(
-        "the usual request is accepted after a batch of another term",
-        raft.RaftCore,
-        "extend",
-        Edit("or request.prev_term != end.last_term", ""),
-        within=SEEDS,
-    ),
-    Mutant(
         "the usual acknowledgement leaves before it is durable",
         raft.RaftCore,
         "_receive_append_request",
         Edit("durable_messages.append((sender, usual))", "messages.append((sender, usual))"),
         within=SEEDS,
-    ),
-    Mutant(
-        "the usual request does not renew the promise to the leader",
-        raft.RaftCore,
-        "extend",
-        Edit("self._promised_until = now + self._config.election_timeout_s", "pass"),
-        within=SEEDS,
-        shape=lambda _: draw_lease_conditions,
     ),
     Mutant(
         "lost requests are never noticed",
@@ -415,6 +408,24 @@ def test_random_groups_find(bug: Mutant) -> None:
 @pytest.mark.parametrize("bug", BUGS_FOR_SCRIPTS, ids=lambda bug: bug.name.replace(" ", "-"))
 def test_scripts_detect(bug: Mutant) -> None:
     assert bug.failure_of(_replay_scripts) is not None
+
+
+def test_a_usual_request_after_a_batch_of_another_term_is_detected() -> None:
+    """A leader probes before it sends records, so no group of ours sends such a request."""
+
+    def check() -> None:
+        group = ScriptedGroup()
+        for line in ("group n1 n2 n3", "member n2 term=2 log=1,1", "status"):
+            group.do(line)
+        core = group.nodes["n2"].core
+        core.leader_id = "n1"
+        records = tuple(batches_of([2], start_index=3, start_offset=2))
+        assert core.extend("n1", AppendRequest(2, 2, 2, 0, records), 0.0) is None
+        assert core.extend("n1", AppendRequest(2, 2, 1, 0, records), 0.0).match_index == 3
+
+    check()
+    edit = Edit("or request.prev_term != end.last_term", "")
+    assert Mutant("last term not compared", raft.RaftCore, "extend", edit).failure_of(check)
 
 
 def test_no_bug_shares_its_name_and_so_its_recorded_seed_with_one_of_a_cluster() -> None:

@@ -1,8 +1,7 @@
 """A log in a list for the engine of tables, and short forms of commands."""
 
 import asyncio
-from collections.abc import Callable
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Any
 
