@@ -13,6 +13,8 @@ import quorumlog.api.admin.cluster_status
 import quorumlog.api.admin.machine_status
 import quorumlog.api.admin.object_check
 import quorumlog.api.admin.open_transactions
+import quorumlog.api.admin.partition_recovery
+import quorumlog.api.admin.transaction_calls
 import quorumlog.api.admin.usage_messages
 import quorumlog.api.backup_service
 import quorumlog.api.permissions_service
@@ -33,6 +35,7 @@ import quorumlog.broker.group_stores.moving
 import quorumlog.broker.groups.assignor
 import quorumlog.broker.groups.position_check
 import quorumlog.broker.groups.queue_server
+import quorumlog.broker.partition.record_counts
 import quorumlog.broker.partition.scans
 import quorumlog.broker.partition.table_log
 import quorumlog.broker.partition.transaction_state
@@ -45,6 +48,7 @@ import quorumlog.broker.reconcilers.leaders.drain
 import quorumlog.broker.reconcilers.placement.balance
 import quorumlog.broker.reconcilers.placement.growth
 import quorumlog.broker.reconcilers.placement.replacement
+import quorumlog.broker.reports.copies
 import quorumlog.broker.table_deletion
 import quorumlog.broker.transactions.sweep
 import quorumlog.client.consuming.offset_lists
@@ -57,3 +61,5 @@ import quorumlog.log.format.kafka.translation
 import quorumlog.node.scrubbing
 import quorumlog.permissions.passwords
 import quorumlog.replication.catch_up.segment_repair
+import quorumlog.replication.catch_up.takeover
+import quorumlog.tables.restoring
