@@ -281,7 +281,9 @@ def test_a_command_prints_each_text_as_text(world, command, is_terminal):
         assert result.out or result.err
         out = result.out.replace("\n", " ") if command.startswith(HAS_LINES) else result.out
         check_terminal_text(out + result.err)
-        assert len(result.out) < 4 * len(LONG)
+        # That list also has a row for each command that other tests have run in the last 10 s.
+        rows = result.out.count("\n") if command == "cluster clients" else 0
+        assert len(result.out) < 4 * len(LONG) + 200 * rows
 
 
 @pytest.mark.parametrize("flags", ["--output csv", "--output csv --no-escape", "--output json"])
