@@ -22,6 +22,7 @@ from quorumlog.net.channels import (
     PEER_OPTIONS,
     NodeChannel,
     Options,
+    listen_at,
     open_blocking_channel,
 )
 from quorumlog.types import NodeId, RaftGroupId
@@ -181,3 +182,9 @@ def test_a_changed_address_of_a_host_name_is_found_immediately(tmp_path: Path) -
     assert done.returncode == 0, done.stderr
     for took_s in map(float, done.stdout.split()):
         assert took_s < REACHED_WITHIN_S
+
+
+async def test_a_server_that_has_never_started_frees_its_port():
+    endpoint = listen_at("127.0.0.1:0", "listen")
+    await endpoint.stop(1)
+    await listen_at(f"127.0.0.1:{endpoint.port}", "listen").stop(1)

@@ -184,21 +184,38 @@ def reader_of(call: Any) -> Callable[[], Awaitable[bytes | None]]:
     return read
 
 
-@dataclass(frozen=True, slots=True)
+class _NotServing(grpc.GenericRpcHandler):
+    """Refuses each call so that its client retries. Without it, gRPC says UNIMPLEMENTED."""
+
+    def service(self, details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any]":
+        return grpc.stream_stream_rpc_method_handler(self._refuse)
+
+    async def _refuse(self, _: object, context: "grpc.aio.ServicerContext[Any, Any]") -> None:
+        await context.abort(grpc.StatusCode.UNAVAILABLE, "the node has not started")
+
+
+@dataclass(slots=True)
 class Endpoint:
     """A gRPC server with its bound port. Add the services to ``server``, then call ``start``."""
 
     server: grpc.aio.Server
     port: int
     shared: SharedPort | None = None
+    _has_started: bool = False
 
     async def start(self) -> None:
+        self._has_started = True
         await self.server.start()
         if self.shared is not None:
             await self.shared.start()
 
     async def stop(self, grace_s: float) -> None:
         """Give running calls ``grace_s`` to end. Can be called without ``start``."""
+        if not self._has_started:
+            # gRPC would keep the port of a server that has never run until it is garbage.
+            self._has_started = True
+            self.server.add_generic_rpc_handlers([_NotServing()])
+            await self.server.start()
         if self.shared is None:
             await self.server.stop(grace_s)
             return
