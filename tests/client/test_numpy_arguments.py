@@ -195,7 +195,9 @@ def _events(store: Any) -> None:
         assert [len(list(read(start))) for start in (PAST, 1, FUTURE)] == [3, 2, 0]
     assert len(list(store.read("a", since=PAST, before=FUTURE))) == 3
     assert len(list(store.read_all(since=0, before=FUTURE))) == 3
-    assert store.aggregates(int, lambda count, _: count + 1).load("a").state == 3
+    counts = store.aggregates(int, lambda count, _: count + 1)
+    assert [counts.load("a", as_of=each).state for each in (None, 1, FUTURE)] == [3, 2, 3]
+    assert counts.execute("a", lambda _: None, expected=2).state == 3
     if hasattr(store.target, "queue"):
         with store.queue(f"q{event.id}", start=1) as queue:
             assert queue.get(LONG_S).value.version == 1

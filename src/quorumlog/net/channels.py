@@ -184,13 +184,13 @@ def reader_of(call: Any) -> Callable[[], Awaitable[bytes | None]]:
     return read
 
 
-class _NotServing(grpc.GenericRpcHandler):
+class _NotServing(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no types
     """Refuses each call so that its client retries. Without it, gRPC says UNIMPLEMENTED."""
 
-    def service(self, details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any]":
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         return grpc.stream_stream_rpc_method_handler(self._refuse)
 
-    async def _refuse(self, _: object, context: "grpc.aio.ServicerContext[Any, Any]") -> None:
+    async def _refuse(self, _: object, context: grpc.aio.ServicerContext) -> None:
         await context.abort(grpc.StatusCode.UNAVAILABLE, "the node has not started")
 
 
