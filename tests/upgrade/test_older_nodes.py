@@ -14,6 +14,7 @@ from quorumlog import (
 from quorumlog.cli.main import run
 from quorumlog.client.consuming import topic_finder
 from quorumlog.client.routing import older_nodes
+from quorumlog.client.routing.one_cluster import OneCluster
 from quorumlog.eventstore import NewEvent
 from upgrade.release import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, environment_of
 
@@ -93,7 +94,13 @@ def test_a_node_that_goes_back_between_two_calls_is_asked_again(tmp_path):
             assert client.list_topics() == []
 
 
-def test_an_attempt_at_an_older_node_is_repeated_at_a_newer_one(tmp_path):
+def test_an_attempt_at_an_older_node_is_repeated_at_a_newer_one(tmp_path, monkeypatch):
+    """The nodes are two clusters, to show which one got the call. A client would refuse that."""
+
+    async def no_answers(*_):
+        return {}
+
+    monkeypatch.setattr(OneCluster, "_survey", no_answers)
     with (
         running(tmp_path / "old", RELEASE_0_1) as old,
         running(tmp_path / "new", RELEASE_0_2) as new,
