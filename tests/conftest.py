@@ -16,6 +16,7 @@ Tests that start nodes run first. With several workers (``--dist worksteal``), o
 all of them in sequence. While it waits for nodes, the other workers use the CPU.
 """
 
+import ast
 import faulthandler
 import gc
 import os
@@ -63,6 +64,20 @@ def pytest_configure(config: pytest.Config) -> None:
     if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda number, frame: None)
     _hide_contexts(config)
+    if sys.version_info < (3, 12):
+        ast.parse = _parse_without_collections
+
+
+def _parse_without_collections(*arguments: Any, _parse: Any = ast.parse, **named: Any) -> Any:
+    """Python 3.11 collects garbage in the middle of a parse, and raises SystemError if a finalizer
+    or another thread then parses too, as the formatting of a traceback does."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return _parse(*arguments, **named)
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _hide_contexts(config: pytest.Config) -> None:

@@ -227,7 +227,10 @@ async def test_the_first_node_without_its_data_never_serves_and_its_advice_works
     seed = advised(raised.value, "--join").split()[1]
     await (await site.start("a", "new-disk", join=(seed,))).wait_ready(60)
     removal = advised(raised.value, "quorumlog cluster remove").split()[1:]
-    assert await asyncio.to_thread(run, removal) == 0
+    async with asyncio.timeout(60):
+        # Just after the new node serves, the others may still refuse the removal.
+        while await asyncio.to_thread(run, removal) != 0:
+            await asyncio.sleep(1)
     await site.problems("a", lambda found: not found)
 
 
