@@ -68,9 +68,9 @@ def _rest(
     cluster: LocalCluster, configured: str, count: int, before: list[Usage], scale: Scale
 ) -> list[Figure]:
     watched_s = _WATCHED_S * scale.factor
-    time.sleep(_SETTLED_S * scale.factor)
+    time.sleep(_SETTLED_S * scale.factor)  # until the elections are over
     first = _usages(cluster)
-    time.sleep(watched_s)
+    time.sleep(watched_s)  # the idle period whose CPU time is measured
     last = _usages(cluster)
     cpu_s = max(after.cpu_s - earlier.cpu_s for earlier, after in zip(first, last, strict=True))
     added_bytes = max(

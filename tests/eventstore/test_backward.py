@@ -73,7 +73,7 @@ def test_the_start_is_the_newest_event_to_return(store):
 def test_a_time_includes_the_events_that_were_appended_at_it(store):
     for number in range(3):
         store.append("a", NewEvent(number, "t"))
-        time.sleep(0.002)
+        time.sleep(0.002)  # so that each event has a millisecond of its own
     events = list(store.read_all())
     for start in (DAY, *(event.time for event in events), datetime.max.replace(tzinfo=UTC)):
         expected = [event for event in events if event.time <= start]

@@ -70,7 +70,7 @@ def test_the_time_of_the_append_counts(store):
     for number in range(3):
         add(store, number)
         store.append("b", NewEvent(0, "added"))
-        time.sleep(0.002)
+        time.sleep(0.002)  # so that each round has a millisecond of its own
     events = store.load("a").events
     before = events[0].time - timedelta(milliseconds=1)
     for moment in (DAY, before, *(each.time for each in events), datetime.max.replace(tzinfo=UTC)):
