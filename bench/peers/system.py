@@ -103,7 +103,7 @@ class Cluster(abc.ABC):
     async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
         """Create a topic for readers. ``singly``: each record gets a batch of its own."""
 
-    def delete(self, topic: str) -> None:  # noqa: B027  # optional
+    def delete(self, topic: str) -> None:  # noqa: B027  # a subclass need not override it
         """Free the disk space of a topic. Only a cluster with many variants needs to."""
 
     @abc.abstractmethod

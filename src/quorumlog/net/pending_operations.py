@@ -100,7 +100,7 @@ def _is_instrumented() -> bool:
 
 @cache
 def _tracked_channel_type() -> Any:
-    class TrackedChannel(grpc.aio._channel.Channel):  # type: ignore[misc]
+    class TrackedChannel(grpc.aio._channel.Channel):  # type: ignore[misc]  # grpc has no types
         """``Channel.__init__`` assigns ``_loop``, and then passes it to the core."""
 
         def __init__(
