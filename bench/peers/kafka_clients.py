@@ -1,4 +1,4 @@
-"""Clients of Kafka's protocol: librdkafka in Python, and the Java client."""
+"""Kafka clients: librdkafka in Python, and the Java client."""
 
 import asyncio
 import contextlib

@@ -93,7 +93,7 @@ def _was_measured(comparison: Comparison, system: str, on_disk: bool) -> bool:
 
 
 def _best_table(comparison: Comparison, systems: Sequence[System]) -> str:
-    """All best figures: first those of each system with fsync, and then those without."""
+    """The best figures, with the fsync columns first."""
     kinds = [
         (system.name, on_disk)
         for on_disk in (True, False)
