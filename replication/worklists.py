@@ -33,9 +33,9 @@ class Worklists(Generic[Group]):
         committed: they have applied further batches, which the commit file has to tell.
         to_notify: the quiesced leaders among them, whose followers have to learn it too.
         frames: the encoded messages for each node.
-        is_awake: a round is running, or will in the next turn. Otherwise whoever adds to a list
+        is_awake: a round is running, or will in the next turn. Otherwise code that adds to a list
             calls :meth:`wake`.
-        is_running: a stage is running, and the later ones will follow. Otherwise whoever adds to
+        is_running: a stage is running, and the later ones will follow. Otherwise code that adds to
             ``durable`` calls ``finish``.
     """
 
