@@ -46,6 +46,7 @@ from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
@@ -98,10 +99,12 @@ class GroupHost:
         events: Callable[[Replica, Event], None] = lambda replica, event: None,
         hard_state_executor: Executor | None = None,
         keys: "KeyRing | None" = None,
+        read_executor: Executor | None = None,
     ) -> None:
         """``hard_state_executor`` saves terms and votes and flushes the journal, so that these do
         not wait behind the flushes of all groups; None: ``executor`` does. ``keys`` encrypt the
-        journal, which serves only the groups that have this key ring."""
+        journal, which serves only the groups that have this key ring. ``read_executor`` reads what
+        is not in the page cache; None: ``executor`` does."""
         self.node_id = node_id
         self.counts = HostCounts()
         self.replicas: dict[RaftGroupId, Replica] = {}
@@ -115,6 +118,7 @@ class GroupHost:
         got further voters. The owner sets it if the node has a network."""
         self._has_spare_handles = True
         self.executor = executor
+        self.reads = DiskReads(read_executor or executor)
         self._events = events
         self._closed = False
         self._specs: dict[RaftGroupId, GroupSpec] = {}
@@ -221,6 +225,7 @@ class GroupHost:
             rng=rng,
             config=self._config,
             pacer=pacer,
+            reads=self.reads,
             flushes=flushes,
             work=work,
             journal=self.journal,

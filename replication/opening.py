@@ -39,6 +39,7 @@ from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 
@@ -67,6 +68,7 @@ class Opener:
         rng: random.Random,
         config: ReplicationConfig,
         pacer: CatchUpPacer,
+        reads: DiskReads,
         flushes: FlushRunner,
         work: Worklists[Replica],
         journal: Journal,
@@ -93,6 +95,7 @@ class Opener:
         self._rng = rng
         self._config = config
         self._pacer = pacer
+        self._reads = reads
         self._flushes = flushes
         self._journal = journal
         self._timers = timers
@@ -226,6 +229,7 @@ class Opener:
             config=self._config,
             clock=self._clock,
             executor=self._executor,
+            reads=self._reads,
             flushes=self._flushes,
             journal=self._journal if has_journal else None,
             disk=self._disk_monitor,

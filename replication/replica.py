@@ -9,7 +9,7 @@ Everything here runs in the event loop, as plain calls. Inputs (a message, a pro
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from quorumlog.errors import (
     Closed,
@@ -20,6 +20,7 @@ from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,
     Overloaded,
+    QuorumlogError,
     Unavailable,
 )
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
@@ -59,9 +60,13 @@ from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Worklists
+from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
+
+T = TypeVar("T")
 
 _log = get_logger(__name__)
 
@@ -136,6 +141,7 @@ class Replica:
         config: ReplicationConfig,
         clock: Clock,
         executor: Executor,
+        reads: DiskReads,
         flushes: FlushRunner,
         journal: SharedJournal | None,
         disk: DiskLatencyMonitor,
@@ -158,6 +164,7 @@ class Replica:
         self.group = group
         self.core = core
         self.log = log
+        self.reads = reads
         self.hard_state_file = hard_state_file
         self.state_machine = state_machine
         self.failure: Exception | None = None
@@ -233,6 +240,19 @@ class Replica:
         self.driver.schedule_drain()
 
     # -- what is known here --------------------------------------------------------------------
+
+    async def read(self, read: Callable[[], T], work: Work = Work.READ) -> T:
+        """Call ``read``, which reads committed batches of ``log``, as :meth:`DiskReads.run` does.
+
+        Raises:
+            NotLeader: the replica was closed. Its files may be gone then, which is no corruption.
+        """
+        try:
+            return await self.reads.run(read, work)
+        except QuorumlogError as error:
+            if self.log.is_closed:
+                raise NotLeader("this node has closed its replica of the partition") from error
+            raise
 
     @property
     def applied_index(self) -> Index:

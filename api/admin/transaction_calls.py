@@ -13,7 +13,7 @@ from quorumlog.broker.transactions.coordinator import Coordinator
 from quorumlog.permissions.rules import DESCRIBE, GROUP, TOPIC, TRANSACTIONAL_ID
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.transaction_keys import Entry
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import RaftGroupId
 
 _PAGE_BYTES: Final = 256 * 1024
@@ -31,14 +31,14 @@ async def list_open(
         for transactional_id, entry in table.open.items()
         if entry.producer_id > request.cursor and request.transactional_id in ("", transactional_id)
     )
-    page, size_bytes, slices = pb.ListTransactionsResponse(), 0, TimeSlices()
+    page, size_bytes = pb.ListTransactionsResponse(), 0
     for producer_id, transactional_id, entry in later:
         page.transactions.append(_described(metadata, transactional_id, entry))
         size_bytes += page.transactions[-1].ByteSize()
         if size_bytes >= _PAGE_BYTES:
             page.cursor = producer_id
             break
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     return page
 
 

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 STREAM_BYTES: Final = 1024 * 1024
 """Size of the lists of batches when a whole log is read."""
 
+_NEAR_END_BYTES: Final = 64 * 1024
+
 _BASE_OFFSET: Final = attrgetter("header.base_offset")
 _NEXT_OFFSET: Final = attrgetter("header.next_offset")
 
@@ -123,6 +125,17 @@ class LogView:
         ]
         known_bytes, known_batches = (sum(column) for column in zip(*loaded, strict=True))
         return records, round(known_bytes * lacked / max(known_batches, 1))
+
+    def is_near_end(self, offset: int) -> bool:
+        """Whether the batches from ``offset`` on are few and in memory, so a fetch is quick."""
+        with self._state.lock:
+            layout = self._layout
+            if offset >= layout.end_offset:
+                return True
+            index = layout.tail.find_offset(offset)
+            if index is None:
+                return False
+            return layout.tail.bytes_between(index, layout.next_index) <= _NEAR_END_BYTES
 
     def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
         """Complete batches from ``first_index`` on.

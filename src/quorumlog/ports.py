@@ -54,7 +54,11 @@ class File(Protocol):
     """An open file. All calls block, and raise ``OSError`` as the kernel reports it."""
 
     def read_at(self, position: int, size_bytes: int) -> bytes:
-        """Read ``size_bytes`` from ``position``, or fewer at the end of the file."""
+        """Read ``size_bytes`` from ``position``, or fewer at the end of the file.
+
+        Within ``runtime.cached_reads.cached``, this and ``Disk.open_readonly`` raise ``WouldBlock``
+        instead of waiting for a disk.
+        """
         ...
 
     def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:

@@ -25,7 +25,7 @@ from quorumlog.http.routes import ROUTES, reads
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.net.http_server.capacity import Memory
-from quorumlog.runtime.time_slices import SharedTimeSlices
+from quorumlog.runtime.scheduler import Scheduler
 from support.compacted_batches import compacted
 from support.http_calls import Api
 from support.mixed_batches import decoded_singly, mixed_drafts, stamped
@@ -541,12 +541,12 @@ async def test_a_topic_is_created_changed_and_deleted(api, name):
 
 async def test_the_partitions_of_a_topic_are_encoded_in_slices(api, client, name, monkeypatch):
     async def pauses(line):
-        async def counted(self):
+        def counted(self):
             found.append(self)
 
         found = []
         with monkeypatch.context() as patch:
-            patch.setattr(SharedTimeSlices, "pause_if_due", counted)
+            patch.setattr(Scheduler, "has_run_long", counted)
             await api(line)
         return len(found)
 

@@ -12,7 +12,6 @@ from quorumlog.kafka import unanswered
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.session import ADMISSION_S
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.runtime import time_slices
 from support.brokers import Brokers
 from support.kafka_wire import (
     MemoryTransport,
@@ -22,6 +21,7 @@ from support.kafka_wire import (
     schema,
     session_of,
 )
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 
 
@@ -34,8 +34,7 @@ async def undecided(monkeypatch):
         commits.append(asyncio.Future())
         return commits[-1]
 
-    # A slice ends by the real time.
-    monkeypatch.setattr(time_slices, "SLICE_S", 3600)
+    let_steps_take(0)
     async with Brokers("a") as brokers, session_of(brokers) as wire:
         await brokers.create("t", leader="a")
         ack = await wire.produce("t", batch_of(b"x"))

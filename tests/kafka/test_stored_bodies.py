@@ -43,7 +43,6 @@ from quorumlog.log.format.libraries import GZIP, LZ4, NAMES, ZSTD
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.log import Log
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime import time_slices
 from quorumlog.types import ABSENT, RecordData
 from sim.storage.batches import FixedClock
 from support.brokers import Brokers
@@ -53,6 +52,7 @@ from support.handler_calls import duplex_of
 from support.kafka_batches import CODECS, Sent, built, finished, methods_in, records_in
 from support.kafka_odd_batches import ODD_FORMS, odd_batch, usual_lz4_batch
 from support.kafka_wire import session_of
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 
 RECORDS = [Sent(b"flight %d " % n * 20, b"%d" % n, (("trace", b"1"),)) for n in range(10)]
@@ -348,8 +348,8 @@ async def test_a_selection_has_plain_batches():
 
 
 @simulated
-async def test_a_translation_keeps_to_the_size_and_lets_other_tasks_run(monkeypatch):
-    monkeypatch.setattr(time_slices, "SLICE_S", 0)
+async def test_a_translation_keeps_to_the_size_and_lets_other_tasks_run():
+    let_steps_take(1)
     draft = kept([Sent(bytes(100))] * 3000)
     fetch = Fetch(
         join_batches([draft.stamp(n + 1, 1, 3000 * n, 0) for n in range(3)]), 9005, 0, 9005

@@ -73,7 +73,7 @@ class World:
     def start_node(self):
         async def start():
             executor = SimExecutor(self.process, self.rng, ExecutorSpeed(slow_chance=0.01))
-            executors = Executors(executor, executor, executor, executor)
+            executors = Executors(*[executor] * 5)
             resources = Resources(self.disk, self._clock, executors, self._key_stores, self.rng)
             node = LocalNode(NodeConfig(**SETTINGS), resources)
             await node.start()

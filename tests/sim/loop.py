@@ -14,9 +14,11 @@ from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context, copy_context
+from itertools import count
 from typing import Any, Final, TypeVar, TypeVarTuple
 from weakref import WeakSet
 
+from quorumlog.runtime.scheduler import SCHEDULERS, Scheduler
 from sim.process import PROCESS, Process, State
 
 MIN_DELAY_S: Final = 1e-6
@@ -128,6 +130,8 @@ class SimLoop(asyncio.BaseEventLoop):
         self._failure: SimulationError | None = None
         self._disposing = False
         self._outside = Context()
+        # Code takes no virtual time. So that steps end all the same, each look at this clock does.
+        SCHEDULERS[self] = Scheduler(count(step=0.0002).__next__)
 
     # -- time and turns ------------------------------------------------------------------------
 
@@ -316,4 +320,5 @@ class SimLoop(asyncio.BaseEventLoop):
                     _free_frames(error)
         self._ready.clear()
         self._timers.clear()
+        SCHEDULERS.pop(self, None)
         self.close()

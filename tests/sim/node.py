@@ -371,7 +371,13 @@ class SimNode:
         return Resources(
             self.disk,
             self.clock,
-            Executors(disk=executor, hard_state=executor, key_index=executor, compaction=executor),
+            Executors(
+                disk=executor,
+                hard_state=executor,
+                key_index=executor,
+                compaction=executor,
+                reads=executor,
+            ),
             self._key_stores,
             self.rng,
             # A run must not depend on the descriptors of the process that simulates it.

@@ -265,7 +265,9 @@ class _Node(PeerCalls):
             balance=cluster.balance,
             tiering=cluster.tiering(name),
         )
-        executors = Executors(disk=self, hard_state=self, key_index=self, compaction=self)
+        executors = Executors(
+            disk=self, hard_state=self, key_index=self, compaction=self, reads=self
+        )
         self._parts = AsyncExitStack()
         core = NodeCore(
             self._parts,

@@ -37,7 +37,7 @@ from quorumlog.net.buckets.locations import open_bucket
 from quorumlog.node import node
 from quorumlog.ports import Bucket
 from quorumlog.replication import trimmer
-from quorumlog.runtime import logger, time_slices
+from quorumlog.runtime import logger
 from quorumlog.runtime.system import SystemClock, SystemDisk, ThreadExecutor
 from sim.clock import SimClock
 from sim.disk import SimDisk
@@ -197,7 +197,6 @@ class SimulatedWorld:
                 (event_ids, "_random", chance),
                 (time, "time_ns", lambda: self.now_ms() * 1_000_000),
                 (trimmer, "Event", _StopWithoutWaits),
-                (time_slices, "perf_counter", lambda: 0.0),
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
                 (lost_nodes, "asyncio", SimpleNamespace(run=run, gather=asyncio.gather)),

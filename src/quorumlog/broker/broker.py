@@ -94,6 +94,8 @@ from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.cached_reads import WouldBlock, cached
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, NodeId, RaftGroupId
 
@@ -669,14 +671,13 @@ class Broker:
             return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
         try:
             if offset < replica.log.start_offset:
-                data, stop = await self._uploaded(replica).fetch(offset, max_bytes, wanted)
-                if wanted is not None:
-                    data, stop = await self._scans.filter(data, offset, stop, wanted)
-                fetch = Fetch(data, stop, start, end, wanted is not None)
-            elif wanted is None:
-                fetch = self._read(replica, offset, max_bytes, start, end)
-            else:
+                fetch = await self._download(replica, offset, max_bytes, start, end, wanted)
+            elif wanted is not None:
                 fetch = await self._scan(replica, offset, max_bytes, start, end, wanted)
+            elif (recent := self._read_near_end(replica, offset, max_bytes, start, end)) is None:
+                fetch = await self._replay(replica, offset, max_bytes, start, end)
+            else:
+                fetch = recent
         except Corrupt as error:
             self._raise_damaged(replica, error)
         if aborted is not None:
@@ -688,6 +689,48 @@ class Broker:
         if (machine := self._controller.partitions.get(info.group)) is not None:
             machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
         return fetch
+
+    def _read_near_end(
+        self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
+    ) -> Fetch | None:
+        """Serve a consumer that keeps up, before all work that can wait. None: it is behind."""
+        if not replica.log.is_near_end(offset):
+            return None
+        try:
+            return cached(partial(self._read, replica, offset, max_bytes, start, end))
+        except WouldBlock:
+            return None  # a flush in a thread has just dropped the batches from memory
+
+    async def _replay(
+        self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
+    ) -> Fetch:
+        """Read records that the local log has at the time of the call, as work that can wait."""
+        await defer(Work.READ)
+        try:
+            fetched = await replica.read(partial(replica.log.fetch, offset, max_bytes, end))
+        except OffsetOutOfRange:
+            # The records were deleted meanwhile, and then this raises, or have moved to the bucket.
+            start, _ = self._range_around(replica, offset, _STABLE)
+            return await self._download(replica, offset, max_bytes, start, end, None)
+        await defer(Work.READ)  # for the caller, which converts and sends them
+        return Fetch(fetched.data, fetched.next_offset, start, end, False, fetched.is_plain)
+
+    async def _download(
+        self,
+        replica: Replica,
+        offset: int,
+        max_bytes: int,
+        start: int,
+        end: int,
+        wanted: ReadFilter | None,
+    ) -> Fetch:
+        """Read records that are only in the bucket."""
+        await defer(Work.READ)
+        data, stop = await self._uploaded(replica).fetch(offset, max_bytes, wanted)
+        if wanted is not None:
+            data, stop = await self._scans.filter(data, offset, stop, wanted)
+        await defer(Work.READ)
+        return Fetch(data, stop, start, end, wanted is not None)
 
     def _without_aborted(self, fetch: Fetch, offset: int, aborted: "AbortedRanges") -> Fetch:
         """Every read of a partition with transactions passes this method, unless it has

@@ -21,9 +21,10 @@ from quorumlog.log.format.batch import (
     decode_header,
 )
 from quorumlog.log.format.compression import plain_head, plain_in_steps
-from quorumlog.log.format.kafka.work import BATCH, Work
+from quorumlog.log.format.kafka.work import BATCH
+from quorumlog.log.format.kafka.work import Work as KafkaWork
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 
 NO_METHODS: Final = 0
@@ -59,7 +60,7 @@ async def translated(fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
     if not needs_translation(fetch, methods):
         return fetch
     data = memoryview(fetch.data)
-    slices, work = TimeSlices(), Work()
+    work = KafkaWork()
     parts: list[Buffer] = []
     at = size_bytes = 0
     next_offset = fetch.next_offset
@@ -70,7 +71,7 @@ async def translated(fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
         body: Buffer = data[body_at : body_at + body_length]
         # A damaged batch stays as it is, so that the reader finds its checksum wrong.
         if not _can_read(codec, methods) and crc32c(body) == body_crc:
-            body = await _in_slices(body, codec, work, slices)
+            body = await _in_steps(body, codec, work)
             head = plain_head(head, body)
         batch_bytes = HEADER_SIZE + len(body)
         size_bytes += batch_bytes
@@ -89,14 +90,14 @@ def _can_read(codec: int, methods: int) -> bool:
     return codec <= CODEC_ZSTD or bool(methods >> (codec & METHOD_MASK) & 1)
 
 
-async def _in_slices(body: Buffer, codec: int, work: Work, slices: TimeSlices) -> bytes:
+async def _in_steps(body: Buffer, codec: int, work: KafkaWork) -> bytes:
     if work.ends_slice(BATCH):
-        await slices.pause_if_due()
+        await defer_if_long(Work.READ)
     steps = plain_in_steps(body, codec, work)
     try:
         while True:
             next(steps)
-            await slices.pause_if_due()
+            await defer_if_long(Work.READ)
     except StopIteration as end:
         result: bytes = end.value
         return result

@@ -35,8 +35,8 @@ from quorumlog.http.sessions import Pool, Session
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.permissions.rules import READ
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.runtime.time_slices import SharedTimeSlices
 
 
 class Gateway:
@@ -61,7 +61,6 @@ class Gateway:
         self._admit = admit
         self._tenants = tenants
         self._max_record_bytes = max_record_bytes
-        self._slices = SharedTimeSlices()
         self._closing = Tasks()
         self._sessions: Pool[Credentials, Session] = Pool(
             lambda caller: Session(new_client(caller, limits.CALL_TIMEOUT_S)),
@@ -109,7 +108,7 @@ class Gateway:
         # Only now: the server limits callers that are slow to send.
         stack.enter_context(self.quotas.requests.take())
         if route.members:
-            await self._slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             arguments |= parse_body(route.members, body)
         session = stack.enter_context(self._sessions.use(caller))
         try:
@@ -124,7 +123,6 @@ class Gateway:
                     stack=stack,
                     deadline=deadline,
                     quotas=self.quotas,
-                    slices=self._slices,
                     max_record_bytes=self._max_record_bytes,
                 )
                 if route.reads is not None:

@@ -24,6 +24,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import HEAD_CODEC_AT
 from quorumlog.log.format.page_slices import slices_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import MAX_BATCH_BYTES, Start
 
 Place = Start | BeforeEnd
@@ -169,7 +170,7 @@ class Reading:
                 stop = self._stops[partition]
                 for records in _decoded(fetched, stop):
                     for record in records:
-                        await call.slices.pause_if_due()
+                        await defer_if_long(Work.READ)
                         positions[partition] = record.offset + 1
                         yield record
                 positions[partition] = min(fetched.next_offset, stop)

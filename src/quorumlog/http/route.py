@@ -28,7 +28,6 @@ from quorumlog.net.http_server.messages import Request
 from quorumlog.net.http_server.preconditions import Preconditions
 from quorumlog.permissions.rules import TABLE, TOPIC
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
-from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
 
 T = TypeVar("T")
@@ -46,7 +45,6 @@ class Call:
         events: the stream of server-sent events, for a route that opens it.
         stack: is closed when the request ends.
         deadline: the time limit of the handler, which moves it if the caller asks to wait.
-        slices: a handler pauses with it in each loop over items.
     """
 
     request: Request
@@ -58,7 +56,6 @@ class Call:
     stack: ExitStack
     deadline: asyncio.Timeout
     quotas: Quotas
-    slices: SharedTimeSlices
     max_record_bytes: int
 
     def __getitem__(self, parameter: Parameter[T]) -> T:

@@ -45,7 +45,7 @@ from quorumlog.kafka.wire.primitives import Request, Response
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.time_slices import SharedTimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
@@ -82,7 +82,6 @@ class KafkaNode:
         tenants: the quotas of rates and connections.
         directory: the data directory, which tools show.
         large_requests: limits how many large requests are in memory at a time.
-        slices: long loops call its ``pause_if_due``, so that they do not delay Raft's heartbeats.
         fetch_sessions: limits the partitions that connections remember.
         largest_times: searches partitions for their records with the largest time.
         codec_warnings: limits the log lines about a missing compression library.
@@ -104,7 +103,6 @@ class KafkaNode:
     large_requests: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(_LARGE_REQUESTS)
     )
-    slices: SharedTimeSlices = field(default_factory=SharedTimeSlices)
     fetch_sessions: FetchSessions = field(default_factory=FetchSessions)
     largest_times: LargestTimes = field(default_factory=LargestTimes)
     codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
@@ -117,7 +115,7 @@ class KafkaNode:
         self.groups = Coordinator(self.broker, lambda: self.clients(own, CALL_TIMEOUT_S))
         self.topic_rules = TopicRules(self.broker)
 
-    async def in_slices(self, work: "Generator[None, None, T]") -> T:
+    async def in_steps(self, work: "Generator[None, None, T]") -> T:
         """Return the result of ``work``, and let heartbeats run where it yields."""
         while True:
             try:
@@ -125,7 +123,7 @@ class KafkaNode:
             except StopIteration as end:
                 result: T = end.value
                 return result
-            await self.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
 
 
 @dataclass(frozen=True, slots=True)

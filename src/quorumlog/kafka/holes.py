@@ -20,6 +20,7 @@ from quorumlog.broker.values import Isolation
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import KafkaNode
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 STEP_BYTES: Final = 64 * 1024
 """The size of one read in a hole, which may contain many headers and commands."""
@@ -92,7 +93,7 @@ async def _end_of_next_records(
     """
     offset = offsets.start
     while offset < offsets.stop:
-        await node.slices.pause_if_due()
+        await defer_if_long(Work.READ)
         fetched = await node.broker.fetch(topic, partition, offset, STEP_BYTES, 0, isolation=_ALL)
         end = outgoing.end_of_records(fetched.data)
         if end > offset:

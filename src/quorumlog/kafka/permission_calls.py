@@ -19,6 +19,7 @@ from quorumlog.kafka.topic_changes import Outcome, outcome_of
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GRANT, Rule
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 SCRAM_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 """By their numbers in requests."""
@@ -52,7 +53,7 @@ async def acls_by_rule(call: Call, policy: Policy) -> dict[Rule, list[Acl]]:
     """Return the rules that Kafka's clients see."""
     shown = {}
     for rule in policy.rules:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         if acls := acls_of(rule):
             shown[rule] = acls
     return shown

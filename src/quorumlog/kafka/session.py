@@ -48,6 +48,7 @@ from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 
 MAX_REQUEST_BYTES: Final = 32 * 1024 * 1024
@@ -250,7 +251,7 @@ class Session:
         if self._stream.unread_bytes < size_bytes:
             await self._receive(size_bytes, self._transfer_limit, TRANSFER_S)
         frame = self._stream.take(size_bytes)
-        await self._node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         if self._closing.has_begun:
             return
         if self._peer.sends_bare_token:

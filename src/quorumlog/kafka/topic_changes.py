@@ -40,6 +40,7 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.permissions.rules import ALTER_CONFIGS, CLUSTER, MANAGE
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.topic_config import kafka_edits_between
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 T = TypeVar("T")
 
@@ -84,7 +85,7 @@ async def change_each(
     counts = Counter(map(key_of, items))
     outcomes = []
     for item in items:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         count = counts.pop(key_of(item), 0)
         if not count:
             continue  # an earlier item with this key has the outcome

@@ -41,6 +41,7 @@ from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.disk_reads import READ_THREADS
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
 from quorumlog.types import NodeId
@@ -65,16 +66,18 @@ class Executors(NamedTuple):
     another.
 
     Attributes:
-        disk: writes, flushes and reads the logs, and does all work that has no other executor.
+        disk: writes and flushes the logs, and does all work that has no other executor.
         hard_state: saves terms and votes. An election must not wait for the flushes of all logs.
         key_index: builds the key indexes.
         compaction: rewrites the segments of compacted topics.
+        reads: reads what is not in the page cache (``runtime/disk_reads.py``).
     """
 
     disk: Executor
     hard_state: Executor
     key_index: Executor
     compaction: Executor
+    reads: Executor
 
 
 def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadExecutor]:
@@ -82,7 +85,7 @@ def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadEx
 
     Key indexes and compaction get a thread for each of the ``nodes`` that may use them at once.
     """
-    counts = (_DISK_THREADS, HARD_STATE_THREADS, nodes, nodes)
+    counts = (_DISK_THREADS, HARD_STATE_THREADS, nodes, nodes, READ_THREADS)
     return [ThreadExecutor(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 
@@ -176,6 +179,7 @@ class NodeCore:
             config=config.replication,
             events=self._replica_event,
             hard_state_executor=resources.executors.hard_state,
+            read_executor=resources.executors.reads,
             keys=config.log.keys,
         )
         stack.push_async_callback(self.host.close)

@@ -18,6 +18,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
 from quorumlog.runtime import unpatched
+from quorumlog.runtime.cached_reads import WouldBlock, may_block, read_page_cache
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer
 
@@ -82,6 +83,8 @@ class SystemFile:
         self._descriptor = descriptor
 
     def read_at(self, byte_position: int, size_bytes: int) -> bytes:
+        if not may_block():
+            return read_page_cache(self._descriptor, byte_position, size_bytes)
         data = os.pread(self._descriptor, size_bytes, byte_position)
         if len(data) == size_bytes or not data:
             return data
@@ -181,6 +184,8 @@ class SystemDisk:
         return SystemFile(os.open(path, flags, _FILE_MODE))
 
     def open_readonly(self, path: str) -> SystemFile:
+        if not may_block():
+            raise WouldBlock  # the kernel may have to read the directory and the inode
         return SystemFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
 
     def has_spare_handles(self) -> bool:

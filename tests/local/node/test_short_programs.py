@@ -36,7 +36,7 @@ class Directory:
     @asynccontextmanager
     async def program(self):
         """Start a node with one client, and stop it as a directory does after its last client."""
-        executors = Executors(*[InlineExecutor()] * 4)
+        executors = Executors(*[InlineExecutor()] * 5)
         resources = Resources(self.disk, self.clock, executors, self.key_stores, self.rng)
         node = self.node = LocalNode(NodeConfig(**SETTINGS, compaction_bytes_s=2**30), resources)
         await node.start()

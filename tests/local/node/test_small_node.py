@@ -30,7 +30,7 @@ RETRIES_S = 2
 @asynccontextmanager
 async def node_and_client(disk=None, timeout_s=30, **settings):
     rng, clock, executor = random.Random(1), SimClock(asyncio.get_running_loop()), InlineExecutor()
-    executors = Executors(executor, executor, executor, executor)
+    executors = Executors(*[executor] * 5)
     resources = Resources(disk or SimDisk(rng), clock, executors, MemoryKeyStores(), rng)
     # Scrubbing needs a thread, and compaction would sleep to keep its rate.
     config = NodeConfig(data_dir="/data", scrub_bytes_s=0, compaction_bytes_s=1 << 30, **settings)

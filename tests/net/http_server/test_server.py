@@ -9,7 +9,6 @@ import ssl
 from contextlib import AsyncExitStack, suppress
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
-from itertools import pairwise
 
 import pytest
 from cryptography import x509
@@ -20,7 +19,6 @@ from structlog.testing import capture_logs
 from quorumlog.net.http_server import server as server_module
 from quorumlog.net.http_server.messages import HttpLimits, Response, text_response
 from quorumlog.net.http_server.server import HttpServer
-from quorumlog.runtime import time_slices
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops
@@ -197,22 +195,6 @@ async def test_a_body_is_refused_while_handlers_have_all_memory(port):
     await until(lambda: port.held)
     assert (await response((await port.call(request))[0]))[0] == 503
     assert await response((await port.call(GET))[0]) == (200, b"GET /a\n")
-
-
-async def test_busy_tasks_with_shared_slices_work_one_at_a_time(monkeypatch):
-    monkeypatch.setattr(time_slices, "SLICE_S", 0)
-    slices, steps = time_slices.SharedTimeSlices(), []
-
-    async def work():
-        for _ in range(3):
-            await slices.pause_if_due()
-            steps.append("work")
-
-    busy = asyncio.gather(*(work() for _ in range(10)))
-    while not busy.done():
-        steps.append("heartbeat")
-        await asyncio.sleep(0)
-    assert (steps.count("work"), ("work", "work") in pairwise(steps)) == (30, False)
 
 
 async def test_a_target_can_be_absolute_and_follow_an_empty_line(port):

@@ -23,7 +23,6 @@ from quorumlog.permissions.tokens import Token
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.metrics import OTHER, Histogram, Samples
 from quorumlog.runtime.system import SystemClock
-from quorumlog.runtime.time_slices import TimeSlices
 from support.virtual_time import simulated
 
 ROOT = Path(__file__).parents[3]
@@ -159,7 +158,7 @@ async def test_the_tokens_that_need_an_operator(tokens, expiring):
         Token("name", principal, 1000 * begin_s, None if end_s == math.inf else 1000 * end_s)
         for principal, begin_s, end_s in tokens
     ]
-    await add_tokens(samples := Samples(), TimeSlices(), made, 0)
+    await add_tokens(samples := Samples(), made, 0)
     assert samples[f.EXPIRING_TOKENS] == {(): expiring}
     if expiring:
         assert samples[f.TOKEN_EXPIRY] == {(): tokens[0][2]}

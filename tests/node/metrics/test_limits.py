@@ -23,7 +23,6 @@ from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.limits import LIMITS
 from quorumlog.protocol import table_limits
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.containers import SortedKeys
 from quorumlog.types import METADATA_GROUP
 from support.command_line import succeed
@@ -109,7 +108,7 @@ async def test_each_limit_is_measured_and_its_advice_runs(tmp_path, monkeypatch)
         limits_of = {node._host.node_id: 2}
         monkeypatch.setattr(GossipView, "descriptor_limits", lambda _: limits_of)
         samples = Samples()
-        await node._metrics.limits.collect(samples, TimeSlices())
+        await node._metrics.limits.collect(samples)
         used = {limit: value for (limit, _), value in samples[f.LIMIT_USED].items()}
         assert used.keys() == LIMITS.keys()
         ones = "rules tokens quotas members checkpoints active_groups open_transactions"

@@ -15,9 +15,9 @@ from quorumlog.node.metrics import group_lag
 from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, table_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb.quorumlog_pb2_grpc import LogStub
-from quorumlog.runtime import time_slices
 from support.requests import produce
 from support.scrapes import node_in, scrape, scrape_until, three_nodes
+from support.steps import let_steps_take
 from support.waiting import until
 
 LOG, TABLES = "quorumlog.v1.Log/", "quorumlog.tables.v1.Tables/"
@@ -263,8 +263,8 @@ async def test_sizes_and_ages_of_segments_that_are_only_on_disk(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_scrape_survives_changes_between_its_slices(node, client, monkeypatch):
-    monkeypatch.setattr(time_slices, "SLICE_S", 0)
+async def test_a_scrape_survives_changes_between_its_steps(node, client):
+    let_steps_take(1)
 
     async def change():
         for _ in range(3):

@@ -9,10 +9,10 @@ from structlog.testing import capture_logs
 
 from quorumlog.node.metrics import families, files
 from quorumlog.node.metrics.scraper import REST_FACTOR, Scraper
-from quorumlog.runtime import time_slices
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.system import ThreadExecutor
 from support.scrapes import Scrape
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 
 
@@ -20,7 +20,7 @@ from support.virtual_time import simulated
 async def test_scrapes_share_the_next_collection_and_the_node_rests_before_it():
     loop, began = asyncio.get_running_loop(), []
 
-    async def part(samples, slices):
+    async def part(samples):
         began.append(loop.time())
         samples.set(families.CPU, len(began))
         await asyncio.sleep(0.5)
@@ -37,11 +37,11 @@ async def test_scrapes_share_the_next_collection_and_the_node_rests_before_it():
 
 
 async def test_a_part_that_fails_is_left_out_and_counted():
-    async def broken(samples, slices):
+    async def broken(samples):
         samples.set(families.READY, 1)
         raise KeyError
 
-    async def working(samples, slices):
+    async def working(samples):
         samples.set(families.CPU, 7)
 
     scraper = Scraper({"broken": broken, "working": working})
@@ -53,12 +53,12 @@ async def test_a_part_that_fails_is_left_out_and_counted():
     assert [each["event"] for each in lines] == ["metrics_incomplete"]
 
 
-async def test_other_tasks_run_while_the_text_is_written(monkeypatch):
-    async def part(samples, slices):
+async def test_other_tasks_run_while_the_text_is_written():
+    async def part(samples):
         for number in range(500):
             samples.set(families.TOPIC_SIZE, 1, f"\udcff{number}")
 
-    monkeypatch.setattr(time_slices, "SLICE_S", 0)
+    let_steps_take(1)
     scraping, turns = asyncio.create_task(Scraper({"part": part}).scrape()), 0
     while not scraping.done():
         turns += 1
@@ -75,7 +75,7 @@ async def test_a_disk_that_hangs_takes_one_thread_and_does_not_hold_up_scrapes(m
     try:
         for _ in range(3):
             with pytest.raises(TimeoutError):
-                await part.collect(Samples(), time_slices.TimeSlices())
+                await part.collect(Samples())
     finally:
         responds.set()
         executor.close()

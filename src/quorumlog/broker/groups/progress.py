@@ -18,7 +18,7 @@ from quorumlog.broker.groups.control import rows_in_pages, rows_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.group_progress import PartitionProgress
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
 
 
@@ -38,48 +38,46 @@ class GroupProgress:
     other_keys: int = 0
 
 
-async def read_progress(state: TableState, slices: TimeSlices, scope: str = "") -> GroupProgress:
+async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
     """Read the progress from ``state``. If that changes meanwhile, the keys differ in age.
     ``scope`` is that of a group in the shared table, which has no queues."""
     group = GroupProgress()
     # A token is the number that identifies a member, and a delivered record names its holder by it.
     # So the tokens tell whether the queue consumer of a delivered record still exists.
     tokens = set()
-    async for rest, value in _values(state, scope + keys.MEMBER, slices):
+    async for rest, value in _values(state, scope + keys.MEMBER):
         group.other_keys += 1
         if (member := keys.decode(Member, value)) is not None:
             tokens.add(keys.number_of(rest))
             group.members.update(member.topics)
-    async for rest, value in _values(state, scope + keys.POSITION, slices):
+    async for rest, value in _values(state, scope + keys.POSITION):
         source = Source.parse(rest)
         offset = keys.number_of(value)
         if source is not None and offset is not None:
             group.partitions[source] = PartitionProgress(offset, offset)
-    async for rest, value in _values(state, keys.REDRIVE, slices):
+    async for rest, value in _values(state, keys.REDRIVE):
         # A queue reads its dead letters only up to this offset, not to the end of their topic.
         source = Source.parse(rest)
         if source in group.partitions:
             group.partitions[source].end = keys.number_of(value)
     # A source is *blocked* if the queue is at a limit, so that its later records have to wait.
-    async for rest, _ in _values(state, keys.BLOCKED, slices):
+    async for rest, _ in _values(state, keys.BLOCKED):
         source = Source.parse(rest)
         if source in group.partitions:
             group.partitions[source].is_blocked = True
     if not any(rows_of(state, keys.PENDING, 1)):
         return group  # a consumer group, or a queue without unfinished records
     for source, progress in group.partitions.items():
-        async for rest, value in _values(state, f"{keys.PENDING}{source}/", slices):
+        async for rest, value in _values(state, f"{keys.PENDING}{source}/"):
             group.other_keys += 1
             if (chunk := keys.number_of(rest)) is not None:
                 progress.add_chunk(chunk, value, tokens)
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     return group
 
 
-async def _values(
-    state: TableState, prefix: str, slices: TimeSlices
-) -> AsyncIterator[tuple[str, bytes]]:
+async def _values(state: TableState, prefix: str) -> AsyncIterator[tuple[str, bytes]]:
     """The keys that begin with ``prefix``, without it, and their values."""
     for key, row in rows_in_pages(state, prefix):
         yield key[len(prefix) :], row.value or b""
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)

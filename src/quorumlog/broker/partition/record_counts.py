@@ -44,7 +44,7 @@ from quorumlog.log.format.batch import iterate_batches
 from quorumlog.log.log import SegmentInfo
 from quorumlog.ports import Executor
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import PAGE_BYTES, Offset
 
 
@@ -79,7 +79,6 @@ class RecordCounts:
         self._executor = executor
         self._uploaded = None if bucket is None else UploadedRecords(replica, bucket)
         self._until_s = until_s
-        self._slices = TimeSlices()
         self._end = stable_offset_of(replica)
         self._holes_before = end_of_holes(replica)
         # Taken before any read, during which the partition may forget aborted ranges.
@@ -190,7 +189,7 @@ class RecordCounts:
             uploaded = self._known.by_end.get(end) or await self._in_bucket(end)
             if uploaded is None:
                 return
-            await self._slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             yield uploaded
             end = uploaded.offsets.start
 
@@ -198,7 +197,7 @@ class RecordCounts:
         log, cache = self._replica.log, self._known.local
         offset = first_end = min(end, info.next_offset)
         while offset > max(info.base_offset, log.start_offset):
-            await self._slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             block = cache.get(log, info, offset)
             if block is None and self._may_read():
                 # The records may be deleted or uploaded meanwhile.

@@ -18,7 +18,7 @@ from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 Position = tuple[RaftGroupId, int]
@@ -52,10 +52,10 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
     by_group: dict[RaftGroupId, list[int]] = {}
     for group, offset in positions:
         by_group.setdefault(group, []).append(offset)
-    backlogs, slices = {}, TimeSlices()
+    backlogs = {}
     until_s = asyncio.get_running_loop().time() + COUNT_S
     for group, offsets in by_group.items():
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         replica = host.replicas.get(group)
         if group == METADATA_GROUP or replica is None or not replica.serving:
             continue
@@ -68,7 +68,7 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
             with suppress(QuorumlogError, OSError):
                 counted = await RecordCounts(replica, host.executor, None, until_s).unread(offsets)
         for offset in offsets:
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             unread = range(max(offset, start), end)
             records, first = counted.get(offset, (len(unread), unread.start))
             # A damaged record only leaves its position out. Consumers and the scrubber report it.
@@ -95,8 +95,7 @@ async def backlogs_at(
 async def backlogs_reply(backlogs: Mapping[Position, Backlog]) -> peer_pb2.BacklogsReply:
     """Encode for another node. Other tasks can run in between."""
     reply = peer_pb2.BacklogsReply()
-    slices = TimeSlices()
     for (group, offset), backlog in backlogs.items():
         reply.backlogs.add(group=group, offset=offset, **backlog._asdict())
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     return reply

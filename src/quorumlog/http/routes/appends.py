@@ -39,6 +39,7 @@ from quorumlog.http.schemas import INTEGER, STRING, array_of, map_of, nullable, 
 from quorumlog.log.format.record_cut import MAX_TIME_BYTES
 from quorumlog.log.format.records import content_size
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import RecordData
 
@@ -158,7 +159,7 @@ async def _append(call: Call, found: Iterable[RecordData]) -> Document:
     records = list[RecordData]()
     total_bytes = 0
     for record in found:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.BULK_WRITE)
         size_bytes = content_size(record.key, record.value, record.headers or {})
         if record.timestamp is not None:
             size_bytes += MAX_TIME_BYTES
@@ -235,7 +236,7 @@ async def _produce_in(
     with call.session.producers.use((call[TOPIC], topic_id)) as producer:
         try:
             for some in _steps(records):
-                await call.slices.pause_if_due()
+                await defer_if_long(Work.BULK_WRITE)
                 async for run in producer._submit_runs(some, partition=call[_PARTITION]):
                     futures.append(run.acknowledged)
         except QuorumlogError as error:

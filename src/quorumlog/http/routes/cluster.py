@@ -12,6 +12,7 @@ from quorumlog.http.responses import JSON
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import STRING, array_of, enum, extended, nullable, schema_of
 from quorumlog.permissions.answers import Decision, Identity
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 # These are low, because a caller needs no credentials.
 _MAX_QUESTIONS: Final = 100
@@ -77,7 +78,7 @@ async def can_i_all(call: Call) -> object:
     """Answer up to 100 such questions."""
     questions: list[tuple[str, str]] = []
     for document in documents(call.body, _MAX_VALUES):
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         if len(questions) == _MAX_QUESTIONS:
             raise InvalidArgument(f"a request must have at most {_MAX_QUESTIONS} questions")
         found = parse_object(_QUESTION, document)

@@ -37,6 +37,7 @@ from quorumlog.http.schemas import (
 )
 from quorumlog.http.topic_lists import table_names
 from quorumlog.protocol.names import dead_letter_topic
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _PATH: Final = "/v1/groups/{group}"
 _GROUP: Final = required("group", TEXT, "The name of the consumer group or the queue.")
@@ -139,7 +140,7 @@ async def list_dead_letters(call: Call) -> object:
         async for letter in letters:
             if page.is_full:
                 return page.as_member("dead_letters", next=letter.offset)
-            await call.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             page.add(documents.dead_letter_document(letter, call.member, call.value_member))
     return page.as_member("dead_letters", next=None)
 

@@ -46,6 +46,7 @@ from quorumlog.http.schemas import (
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import KeyState, RecordData
 
 
@@ -107,7 +108,7 @@ async def list_keys(call: Call) -> object:
             call[TOPIC], partition, call[_PREFIX] or b"", after, call[LIMIT] - len(page), topic_id
         )
         for number, key in enumerate(keys, 1):
-            await call.slices.pause_if_due()
+            await defer_if_long(Work.READ)
             page.add(call.member("key", key) | {"partition": partition})
             if page.is_full and number < len(keys):
                 after = key
@@ -154,7 +155,7 @@ async def read_key(call: Call) -> object:
         if page.is_full:
             next_version = versioned.version
             break
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.READ)
         record = in_partition(versioned, topic, partition)
         page.add(
             record_document(record, call.member, call.value_member) | {"version": versioned.version}

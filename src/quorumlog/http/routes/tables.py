@@ -49,6 +49,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.table_limits import MAX_TTL_MS
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _PATH: Final = "/v1/tables/{table}/keys/{key}"
 _TABLE: Final = required("table", NAME, "The name of the table.")
@@ -165,7 +166,7 @@ async def list_entries(call: Call) -> object:
         )
     )
     for message in found.entries:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         page.add(entry_document(table._values.entry(message), call.value_member))
         if page.is_full:
             break
@@ -282,7 +283,7 @@ async def list_changes(call: Call) -> object:
         async for change in changes:
             if page.is_full:
                 return page.as_member("changes", has_more=True)
-            await call.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             if before is None or change.revision < before:
                 page.add(change_document(change, call.value_member))
     return page.as_member("changes", has_more=False)
@@ -323,7 +324,7 @@ async def _send(call: Call, changes: Sequence[Change[bytes]], first: WatchCursor
     await call.reserve(sum(len(change.key) + len(change.value or b"") for change in changes))
     cursor = WatchCursor(first.topic_id, 0, 0)
     for change in changes:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         sent = cursor.sent if change.revision == cursor.revision else 0
         cursor = cursor._replace(revision=change.revision, sent=sent + 1)
         if cursor > first:
@@ -353,7 +354,7 @@ async def list_locks(call: Call) -> object:
     except UnknownTopic:
         found = pb.ListLocksResponse()
     for lock in found.locks:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         holders = [Holder(holder.token, holder.value)._asdict() for holder in lock.holders]
         counts = {"holder_count": lock.holder_count, "waiting": lock.waiting}
         page.add({"name": lock.name, "holders": holders} | counts)

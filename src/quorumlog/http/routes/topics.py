@@ -36,6 +36,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _PATH: Final = "/v1/topics/{topic}"
 _INFO: Final = schema_of(TopicInfo)
@@ -83,7 +84,7 @@ async def list_topics(call: Call) -> object:
     """List all topics and tables with their partitions."""
     page = Page()
     for topic in await all_topics(call, usage=call[_USAGE]):
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         page.add_encoded(await _encoded(call, topic_info(topic)))
     return page.as_array()
 
@@ -100,7 +101,7 @@ async def list_topic_summaries(call: Call) -> object:
 async def _summaries(call: Call, topics: list[pb.Topic]) -> object:
     page = Page()
     for topic in topics:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         page.add(_summary(topic))
     return page.as_array()
 
@@ -131,7 +132,7 @@ async def _encoded(call: Call, topic: TopicInfo) -> bytes:
     """Return the JSON of a topic, with pauses between its partitions."""
     partitions = Page()
     for partition in topic.partitions:
-        await call.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         partitions.add(partition)
     names = (field.name for field in fields(topic) if field.name != "partitions")
     return partitions.encode_in("partitions", {name: getattr(topic, name) for name in names})

@@ -10,7 +10,7 @@ own body in four cases:
 - The batch is not a usual one (``log/format/kafka/check.py``).
 
 The functions are generators that yield no values. Each ``yield`` is a pause in which the caller
-(``in_slices``) can let other tasks run, and the result is the generator's return value.
+(``in_steps``) can let other tasks run, and the result is the generator's return value.
 """
 
 from collections.abc import Generator

@@ -34,6 +34,7 @@ from quorumlog.permissions.rules import CREATE, GROUP, READ, WRITE, resource_of
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUP, topic_of_table
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 class Store(NamedTuple):
@@ -142,7 +143,7 @@ async def checked_commits(
         topic, results = request.topics[topic_at], response.topics[topic_at]
         for at in range(len(topic.partitions)):
             asked = topic.partitions[at]
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             try:
                 source = source_of(call, READ, topic.name, asked.partition_index)
                 commits[source] = commit_of(

@@ -22,6 +22,7 @@ from quorumlog.kafka.wire.messages.add_partitions_to_txn import (
 )
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.transaction_keys import Producer
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _TopicResult = AddPartitionsToTxnResponseAddPartitionsToTxnTopicResult
 _PartitionResult = AddPartitionsToTxnResponseAddPartitionsToTxnPartitionResult
@@ -38,7 +39,7 @@ async def _handle(call: Call, request: AddPartitionsToTxnRequest) -> AddPartitio
     partitions = []
     for topic in refused.results_by_topic_v3_and_below:
         for result in topic.results_by_partition:
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             try:
                 partitions.append(_raft_group_of(call, topic.name, result.partition_index))
             except QuorumlogError as error:

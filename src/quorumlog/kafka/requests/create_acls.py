@@ -28,6 +28,7 @@ from quorumlog.kafka.wire.messages.create_acls import (
 )
 from quorumlog.permissions.rules import DENY, WILDCARD, Rule
 from quorumlog.quoting import shell_words
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _WITHHELD: Final = (
     "this ACL was not stored, because a denial in the same request was refused: correct that "
@@ -46,7 +47,7 @@ async def _handle(call: Call, request: CreateAclsRequest) -> CreateAclsResponse:
     rules: dict[Acl, Rule] = {}
     errors: dict[Acl, Outcome] = {}
     for acl in acls:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             rules[acl] = _rule(call, acl)
         except InvalidArgument as error:

@@ -26,6 +26,7 @@ from quorumlog.kafka.wire.messages.delete_acls import (
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import ALL, DENY, DESCRIBE, TABLE, WILDCARD, Rule
 from quorumlog.quoting import shell_words
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MAX_FILTERS: Final = 1000
 _MAX_MATCHES: Final = 100_000
@@ -50,7 +51,7 @@ async def _handle(call: Call, request: DeleteAclsRequest) -> DeleteAclsResponse:
     for acls in by_filter:
         matching = []
         for acl in acls:
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             code, message = failures.get(acl, Outcome())
             matching.append(
                 DeleteAclsMatchingAcl(error_code=code, error_message=message, **asdict(acl))
@@ -67,7 +68,7 @@ async def _matching(
     existing = sorted({acl for acls in shown.values() for acl in acls})
     by_filter = []
     for wanted in filters:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         by_filter.append([acl for acl in existing if matches(wanted, acl)])
         check_count(sum(map(len, by_filter)), _MAX_MATCHES, "ACLs with its filters")
     return by_filter
@@ -87,7 +88,7 @@ async def _remove(
     keeps_permission = any(rule.effect != DENY for rule in outcomes)
     on_tables = [rule for rule in policy.rules - whole if _allows_on_tables(rule)]
     for denial in [rule for rule in whole if rule.effect == DENY]:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         if keeps_permission:
             outcomes[denial] = failure(call, InvalidArgument(_KEPT))
         elif denial.resource == WILDCARD and any(_limits(denial, rule) for rule in on_tables):

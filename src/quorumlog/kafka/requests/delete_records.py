@@ -23,6 +23,7 @@ from quorumlog.kafka.wire.messages.delete_records import (
 from quorumlog.permissions import rules
 from quorumlog.protocol.topic_config import DELETE
 from quorumlog.protocol.topic_id import text_of
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _HIGH_WATERMARK: Final = -1
 """In place of an offset: delete all committed records."""
@@ -45,7 +46,7 @@ async def _handle(call: Call, request: DeleteRecordsRequest) -> DeleteRecordsRes
 async def _result(
     call: Call, name: str, asked: DeleteRecordsPartition
 ) -> DeleteRecordsPartitionResult:
-    await call.node.slices.pause_if_due()
+    await defer_if_long(Work.REQUEST)
     try:
         start = await _delete(call, name, asked.partition_index, asked.offset)
         code = Code.NONE

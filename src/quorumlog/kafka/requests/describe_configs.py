@@ -27,12 +27,13 @@ from quorumlog.kafka.wire.messages.describe_configs import (
     DescribeConfigsSynonym,
 )
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 async def _handle(call: Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
     results = []
     for resource in _merged(request.resources):
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         results.append(_result(call, resource, request.include_synonyms))
     return DescribeConfigsResponse(results=results)
 

@@ -31,6 +31,7 @@ from quorumlog.permissions.rules import READ
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.topic_id import ANY_TOPIC
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MISSING: Final = "Dead"
 _MISSING_IS_ERROR_FROM: Final = 6
@@ -41,7 +42,7 @@ async def _handle(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsR
     calls.check_group_count(len(request.groups))
     described = []
     for name in dict.fromkeys(request.groups):
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             group = await _describe(call, name)
             if request.include_authorized_operations:

@@ -27,6 +27,7 @@ from quorumlog.kafka.wire.messages.describe_log_dirs import (
     DescribeLogDirsTopic,
 )
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _ATTEMPTS: Final = 5
 """Each waits a second for the disk. Tools show a directory with an error as offline, which a busy
@@ -75,7 +76,7 @@ async def _topics(
     for topic in call.node.broker.metadata.topics():
         if topic.config.table or not (asks_for_all or topic.name in asked):
             continue
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         partitions = [
             DescribeLogDirsPartition(
                 partition_index=each.partition, partition_size=usage.bytes_of(each.group)

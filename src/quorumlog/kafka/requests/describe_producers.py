@@ -20,6 +20,7 @@ from quorumlog.kafka.wire.messages.describe_producers import (
     TopicResponse,
 )
 from quorumlog.permissions.rules import READ
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MAX_EPOCH: Final = 2**31 - 1
 """The epochs of native producers have one more bit."""
@@ -59,7 +60,7 @@ async def _look_up(call: Call, topic: str, result: PartitionResponse) -> None:
     except QuorumlogError as error:
         result.error_code, result.error_message = call.failed(error), str(error)
         return
-    await call.node.slices.pause_if_due()
+    await defer_if_long(Work.REQUEST)
     for state in producer_states(led.machine):
         if state.producer_id > _MAX_PRODUCER_ID:
             continue  # a native client has invented it

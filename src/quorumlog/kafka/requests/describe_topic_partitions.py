@@ -24,6 +24,7 @@ from quorumlog.kafka.wire.messages.describe_topic_partitions import (
     DescribeTopicPartitionsResponseTopic,
 )
 from quorumlog.kafka.wire.messages.metadata import MetadataResponsePartition
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MAX_PARTITIONS: Final = 2000
 """In one response, as with Kafka's default."""
@@ -59,7 +60,7 @@ async def _handle(
     )
     remaining_leaders = iter(view.leaders)
     for topic, partitions in parts:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         leaders = list(islice(remaining_leaders, len(topic.partitions)))
         described = describe_topic(cluster, topic, leaders, view.brokers)
         response.topics.append(
@@ -88,7 +89,7 @@ async def _fill_page(
     for name in names:
         if name < cursor.topic_name:
             continue
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             topic = await find_topic(call, name, create_by_s=None)
         except QuorumlogError as error:

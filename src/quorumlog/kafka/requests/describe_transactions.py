@@ -20,13 +20,14 @@ from quorumlog.kafka.wire.messages.describe_transactions import (
     TransactionState,
 )
 from quorumlog.permissions.rules import DESCRIBE
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import RaftGroupId
 
 
 async def _handle(call: Call, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse:
     response = DescribeTransactionsResponse()
     for transactional_id in dict.fromkeys(request.transactional_ids):
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             state = await _describe(call, transactional_id)
         except QuorumlogError as error:

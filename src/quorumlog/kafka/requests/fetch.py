@@ -45,6 +45,7 @@ from quorumlog.kafka.wire.messages.fetch import (
 )
 from quorumlog.kafka.wire.primitives import Writer
 from quorumlog.permissions.rules import READ
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 
 _MAX_DOWNLOADS: Final = 8
@@ -272,7 +273,7 @@ class _Passes:
             read = self._reads.get(followed)
             if read is None:
                 read = self._reads[followed] = _Read(followed)
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.READ)
             try:
                 await self._continue(read)
                 if not read.takes_markers and read.position < read.end:
@@ -339,12 +340,12 @@ class _Passes:
             # These batches had no records. Go on through the hole, in steps that are not too small.
             read.offset = fetched.next_offset
             step_bytes = max(step_bytes, holes.STEP_BYTES)
-            await self._call.node.slices.pause_if_due()
+            await defer_if_long(Work.READ)
 
     def _translate(
         self, read: _Read, fetched: Fetch, max_bytes: int, takes_zstd: bool
     ) -> Awaitable[read_ahead.Batches]:
-        return self._call.node.in_slices(
+        return self._call.node.in_steps(
             outgoing.translate(
                 fetched.data,
                 read.offset,
@@ -459,7 +460,7 @@ class _Passes:
         return read.followed, read.offset, self._conditions()
 
     async def _prepare(self, read: _Read, max_bytes: int) -> read_ahead.Batches:
-        await self._call.node.slices.pause_if_due()
+        await defer_if_long(Work.READ)
         try:
             led = self._broker.led(read.topic, read.partition)
             fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)

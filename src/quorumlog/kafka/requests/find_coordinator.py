@@ -27,6 +27,7 @@ from quorumlog.kafka.wire.messages.find_coordinator import (
 )
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS, topic_of_table
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _GROUP: Final = 0
 _TRANSACTION: Final = 1
@@ -46,7 +47,7 @@ async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinato
     leaders: dict[str, Coordinator] = {}
     found = []
     for key in dict.fromkeys(request.coordinator_keys):
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             topic = await _topic_of(call, request.key_type, key)
         except QuorumlogError as error:

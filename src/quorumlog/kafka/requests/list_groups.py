@@ -29,6 +29,7 @@ from quorumlog.kafka.wire.messages.list_groups import (
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GROUP, resource_of
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
 
 _CLASSIC: Final = "classic"
@@ -42,7 +43,7 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
     listed = []
     for topic in call.node.broker.metadata.topics():
         # A cluster can have many topics, so other tasks get a turn from time to time.
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         name = topic.name.removeprefix(GROUP_TABLE)
         is_group = topic.config.table and name != topic.name
         with suppress(NotLeader, NotFound):
@@ -68,7 +69,7 @@ async def _shared(call: Call) -> list[ListedGroup]:
         name = shared.name_at(scope)
         if name is not None and _is_visible(call, name):
             listed.append(_listed(call, SHARED_GROUP + name, state, scope))
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     return listed
 
 

@@ -38,6 +38,7 @@ from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Record
 
 T = TypeVar("T")
@@ -108,7 +109,7 @@ class _Listing:
         partition = asked.partition_index
         time_ms = asked.timestamp
         try:
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             call.topic(DESCRIBE, topic)
             call.check_leader(topic, partition, asked.current_leader_epoch)
             log = await confirmed(
@@ -164,12 +165,12 @@ class _Listing:
         topic_id = broker.metadata.topic_id(topic)
 
         async def spans_from(offset: int) -> list[TimeSpan]:
-            await self._call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             read = partial(broker.time_spans, topic, partition, offset, topic_id)
             return await self._unless_bucket_failed(topic, partition, offset, read)
 
         async def fetch_from(offset: int, wanted: ReadFilter) -> Fetch:
-            await self._call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             return await self._step(topic, partition, offset, wanted, topic_id)
 
         async with self._searches:
@@ -185,7 +186,7 @@ class _Listing:
         topic_id = self._broker.metadata.topic_id(topic)
         async with self._searches:
             while offset < offsets.stop:
-                await self._call.node.slices.pause_if_due()
+                await defer_if_long(Work.REQUEST)
                 try:
                     fetched = await self._step(topic, partition, offset, wanted, topic_id)
                 except OffsetOutOfRange as error:

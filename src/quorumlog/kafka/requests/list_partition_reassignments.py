@@ -24,6 +24,7 @@ from quorumlog.kafka.wire.messages.list_partition_reassignments import (
     OngoingTopicReassignment,
 )
 from quorumlog.permissions.rules import DESCRIBE
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 async def _handle(
@@ -38,7 +39,7 @@ async def _handle(
         return ListPartitionReassignmentsResponse(error_code=code, error_message=message)
     response = ListPartitionReassignmentsResponse(error_message=None)
     for topic, partitions in _asked(call, request):
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         moving = [_described(partition) for partition in partitions if is_moving(partition)]
         is_visible = not topic.config.table and call.checked.allows((DESCRIBE, STORED, topic.name))
         if moving and is_visible:

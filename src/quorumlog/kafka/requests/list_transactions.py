@@ -17,6 +17,7 @@ from quorumlog.kafka.wire.messages.list_transactions import (
     TransactionState,
 )
 from quorumlog.permissions.rules import DESCRIBE, TRANSACTIONAL_ID
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 async def _handle(call: Call, request: ListTransactionsRequest) -> ListTransactionsResponse:
@@ -46,7 +47,7 @@ async def _handle(call: Call, request: ListTransactionsRequest) -> ListTransacti
                 transaction_state=state,
             )
             response.transaction_states.append(listed)
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     await table.confirmed(table.replica.state.end)
     return response
 

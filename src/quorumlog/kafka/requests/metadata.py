@@ -43,6 +43,7 @@ from quorumlog.kafka.wire.messages.metadata import (
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.names import check_topic_name, is_internal_table
 from quorumlog.protocol.topic_id import topic_id_of
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import NodeId
 
 _CREATION_WAIT_S: Final = 1.0
@@ -70,7 +71,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
     remaining_leaders = iter(view.leaders)
     described = []
     for topic in topics:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         leaders = list(islice(remaining_leaders, len(topic.partitions)))
         described.append(describe_topic(cluster, topic, leaders, view.brokers))
         if request.include_topic_authorized_operations:
@@ -113,7 +114,7 @@ async def _named(
     if request.allow_auto_topic_creation and call.node.auto_partitions:
         create_by_s = asyncio.get_running_loop().time() + _CREATION_WAIT_S
     for asked in distinct.values():
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         try:
             # An id of only zeros means that the request gives no id.
             if asked.name or not any(asked.topic_id):

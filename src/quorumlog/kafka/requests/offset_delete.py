@@ -26,6 +26,7 @@ from quorumlog.kafka.wire.messages.offset_delete import (
 from quorumlog.permissions.rules import GROUP, MANAGE, READ, WRITE
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import topic_of_table
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
@@ -50,7 +51,7 @@ async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteRespo
         results = OffsetDeleteResponseTopic(name=topic.name)
         response.topics.append(results)
         for partition in topic.partitions:
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             result = OffsetDeleteResponsePartition(partition_index=partition.partition_index)
             results.partitions.append(result)
             try:

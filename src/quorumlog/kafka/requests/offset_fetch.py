@@ -38,6 +38,7 @@ from quorumlog.kafka.wire.messages.offset_fetch import (
 from quorumlog.permissions.rules import DESCRIBE, READ
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.topic_id import ANY_TOPIC
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import RaftGroupId
 
 _Results = dict[str, dict[int, OffsetFetchResponsePartition]]
@@ -63,7 +64,7 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
     response = OffsetFetchResponse()
     size_bytes = 0
     for group, topics in _groups_in(request).items():
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.READ)
         if size_bytes >= _FULL_BYTES:
             code = Code.COORDINATOR_LOAD_IN_PROGRESS
             response.groups.append(OffsetFetchResponseGroup(group_id=group, error_code=code))
@@ -126,7 +127,7 @@ async def _named(call: Call, positions: Positions, topics: _Topics) -> _Results:
     missing: set[tuple[str, int]] = set()
     for topic, partitions in results.items():
         for partition, result in partitions.items():
-            await call.node.slices.pause_if_due()
+            await defer_if_long(Work.READ)
             try:
                 sources.append(calls.source_of(call, DESCRIBE, topic, partition))
             except PermissionDenied as error:

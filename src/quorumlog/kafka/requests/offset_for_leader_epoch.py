@@ -20,6 +20,7 @@ from quorumlog.kafka.wire.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopicResult,
 )
 from quorumlog.permissions.rules import DESCRIBE
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 async def _handle(call: Call, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse:
@@ -43,7 +44,7 @@ async def _look_up(
     which later epochs begin. A majority first has to confirm that this node still leads."""
     broker = call.node.broker
     try:
-        await call.node.slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         call.topic(DESCRIBE, topic)
         call.check_leader(topic, asked.partition, asked.current_leader_epoch)
         end = await confirmed(broker.end_of_term(topic, asked.partition, asked.leader_epoch))

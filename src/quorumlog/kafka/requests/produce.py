@@ -44,6 +44,7 @@ from quorumlog.kafka.wire.messages.produce import (
 )
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _NO_ACKS: Final = 0
 _LEADER_ACKS: Final = 1
@@ -113,7 +114,7 @@ class _Produce(Later):
         """
         call, records = self.call, data.records or b""
         node = call.node
-        await node.slices.pause_if_due()
+        await defer_if_long(Work.BULK_WRITE)
         form, rules = node.topic_rules.of(topic)
         outcome: _Outcome
         try:
@@ -123,7 +124,7 @@ class _Produce(Later):
             call.check((WRITE, STORED, topic))
             if len(topic) > MAX_NAME_CHARACTERS:  # the connection would remember it after a refusal
                 raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
-            draft = await node.in_slices(incoming.draft_of(records, node.limits, form, rules))
+            draft = await node.in_steps(incoming.draft_of(records, node.limits, form, rules))
             if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
                 call.check(*denials.of_batches(topic, [draft], call.checked.allows))
             confirm = self._confirm() if draft.flags else None

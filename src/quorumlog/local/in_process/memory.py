@@ -69,7 +69,11 @@ class _Data:
         # Compaction sleeps to keep its rate, so it must not run in the event loop.
         compaction = ThreadExecutor(1)
         executors = Executors(
-            disk=at_once, hard_state=at_once, key_index=at_once, compaction=compaction
+            disk=at_once,
+            hard_state=at_once,
+            key_index=at_once,
+            compaction=compaction,
+            reads=at_once,
         )
         resources = Resources(
             self._disk, SystemClock(), executors, self._key_stores, random.Random()

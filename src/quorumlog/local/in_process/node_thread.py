@@ -51,12 +51,13 @@ class NodeThread(LoopThread):
     def executors(self) -> Executors:
         """Return one node's shares of the executors. That node closes its shares, and the threads
         stay. Closing a share waits only for the functions of that node."""
-        disk, hard_state, key_index, compaction = self._executors
+        disk, hard_state, key_index, compaction, reads = self._executors
         return Executors(
             ExecutorShare(disk),
             ExecutorShare(hard_state),
             OrderedShare(key_index),
             OrderedShare(compaction),
+            ExecutorShare(reads),
         )
 
     def close(self) -> None:

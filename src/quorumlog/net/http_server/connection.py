@@ -32,7 +32,7 @@ from quorumlog.net.http_server.messages import (
     text_response,
 )
 from quorumlog.net.silence import SilenceWatch
-from quorumlog.runtime.time_slices import SharedTimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _PART_BYTES: Final = 64 * 1024
 _LINGER_S: Final = 1.0
@@ -53,7 +53,6 @@ class Services(NamedTuple):
     handler: Handler
     limits: HttpLimits
     memory: Memory
-    slices: SharedTimeSlices
     on_response: Callable[[HTTPStatus], None]
 
 
@@ -90,7 +89,7 @@ class Connection:
         self._socket = accepted
         self._local_host = accepted.getsockname()[0]
         self._remote_host, self._remote_port = remote
-        self._handler, self._limits, self._memory, self._slices, self._on_response = services
+        self._handler, self._limits, self._memory, self._on_response = services
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
         self._has_ended = False
@@ -169,7 +168,7 @@ class Connection:
         async with self._receiving():
             while (event := self._parser.next_event()) is h11.NEED_DATA or type(event) is h11.Data:
                 # A fast caller, or one with tiny chunks, would hold up other tasks.
-                await self._slices.pause_if_due()
+                await defer_if_long(Work.REQUEST)
                 if not isinstance(event, h11.Data):
                     self._parser.receive_data(await self._reader.read(_PART_BYTES))
                 elif len(body) + len(event.data) > limit_bytes:
@@ -268,7 +267,7 @@ class Connection:
         has_begun = False
         while True:
             # Pipelined requests are already in memory, and must not hold up other tasks.
-            await self._slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             data, self._unparsed = self._unparsed[:room_bytes], self._unparsed[room_bytes:]
             room_bytes -= len(data)
             is_end = not data
@@ -372,4 +371,4 @@ class Connection:
             self._writer.write_eof()
         async with asyncio.timeout(_LINGER_S):
             while await self._reader.read(_PART_BYTES):
-                await self._slices.pause_if_due()
+                await defer_if_long(Work.REQUEST)

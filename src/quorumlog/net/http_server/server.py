@@ -21,7 +21,6 @@ from quorumlog.net.http_server.messages import (
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.tasks import Tasks, Wakeup
-from quorumlog.runtime.time_slices import SharedTimeSlices
 
 STOP_S: Final = 2.0
 """When the server closes, the requests in progress have this time for their responses."""
@@ -56,9 +55,7 @@ class HttpServer:
         self.ssl_context = ssl_context
         self.responses: Counter[int] = Counter()
         self.memory = Memory(limits)
-        self._services = Services(
-            self._respond, limits, self.memory, SharedTimeSlices(), self._responded
-        )
+        self._services = Services(self._respond, limits, self.memory, self._responded)
         self._listening = listening
         self._handler = handler
         self._limits = limits

@@ -6,7 +6,7 @@ name in several partitions of a topic are reported together. ``group`` is the Ra
 partition.
 
 A *scrape* is one reading of the node's metrics, for which ``node_metrics.py`` calls
-:meth:`CheckpointLagMetrics.collect`. ``slices.pause_if_due`` lets other tasks of the event loop run
+:meth:`CheckpointLagMetrics.collect`. ``defer_if_long`` lets other tasks of the event loop run
 during long loops.
 
 ``max_names`` is the node's setting ``metrics_max_names``. It bounds the number of series, which
@@ -23,7 +23,7 @@ from quorumlog.broker.status.backlogs import backlogs_here
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Labels, Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import RaftGroupId
 
 CHECKPOINTS_PER_SCRAPE: Final = 5000
@@ -53,8 +53,8 @@ class CheckpointLagMetrics:
         self._lags: dict[RaftGroupId, list[_Lag]] = {}
         """The last figures of each partition. The partition whose turn is next comes first."""
 
-    async def collect(self, samples: Samples, slices: TimeSlices) -> None:
-        led = await self._led(slices)
+    async def collect(self, samples: Samples) -> None:
+        led = await self._led()
         # New partitions come first, and those that this node no longer leads are dropped.
         new = [group for group in led if group not in self._lags]
         self._lags = {group: [] for group in new} | {
@@ -67,15 +67,15 @@ class CheckpointLagMetrics:
             del self._lags[group]  # so that it is inserted at the end
             self._lags[group] = await self._measure(group, *led[group])
             measured += len(self._lags[group])
-            await slices.pause_if_due()
-        await self._write(samples, slices)
+            await defer_if_long(Work.REQUEST)
+        await self._write(samples)
 
-    async def _led(self, slices: TimeSlices) -> dict[RaftGroupId, tuple[str, PartitionMachine]]:
+    async def _led(self) -> dict[RaftGroupId, tuple[str, PartitionMachine]]:
         """Return the partitions with checkpoints that this node leads, each with the name of its
         topic and its state machine."""
         led = {}
         for group, replica in self._host.replicas.copy().items():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             machine = replica.state_machine
             if not (isinstance(machine, PartitionMachine) and machine.client_state.checkpoints):
                 continue
@@ -97,19 +97,19 @@ class CheckpointLagMetrics:
                 lags.append(_Lag(backlog.age_ms / 1000, records, (name, topic)))
         return lags
 
-    async def _write(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _write(self, samples: Samples) -> None:
         """Write a series for each of the ``max_names`` checkpoints with the greatest lag, and one
         for all others together."""
         records = Counter[Labels]()
         seconds: dict[Labels, float] = {}
         for lags in self._lags.values():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             for lag in lags:
                 records[lag.labels] += lag.records
                 seconds[lag.labels] = max(seconds.get(lag.labels, 0), lag.seconds)
         worst: list[_Lag] = []  # a heap, which gives up its smallest lag when it is too long
         for labels, lag_s in seconds.items():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             heapq.heappush(worst, _Lag(lag_s, records[labels], labels))
             if len(worst) > self._max_names:
                 _write_lag(samples, heapq.heappop(worst), (OTHER, OTHER))

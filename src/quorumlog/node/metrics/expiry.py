@@ -14,7 +14,7 @@ from quorumlog.node.metrics import families as f
 from quorumlog.permissions.tokens import Token, lifetime_of
 from quorumlog.runtime.lifetimes import Lifetime, in_use
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
 def add_certificates(samples: Samples, certificates: NodeCertificates, now_s: float) -> None:
@@ -26,18 +26,16 @@ def add_certificates(samples: Samples, certificates: NodeCertificates, now_s: fl
         samples.set(f.CERTIFICATE_EXPIRY, lifetime.end_s, kind)
 
 
-async def add_tokens(
-    samples: Samples, slices: TimeSlices, tokens: Collection[Token], now_s: float
-) -> None:
+async def add_tokens(samples: Samples, tokens: Collection[Token], now_s: float) -> None:
     """Add the number of tokens, the number of those in their time of warning, and the next end."""
     # By principal, because a renewed token replaces only an older one of the same principal.
     by_principal = defaultdict[str, list[Lifetime]](list)
     for token in tokens:
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         by_principal[token.principal].append(lifetime_of(token))
     ending: list[Lifetime] = []
     for lifetimes in by_principal.values():
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         ending += (lifetime for lifetime in in_use(lifetimes, now_s) if lifetime.end_s < math.inf)
     due = [lifetime for lifetime in ending if now_s > lifetime.warning_s]
     samples.set(f.TOKENS, len(tokens))

@@ -15,7 +15,6 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.system import descriptor_limit, has_free_descriptor
-from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import RaftGroupId
 
 TIMEOUT_S: Final = 2.0
@@ -45,7 +44,7 @@ class FileMetrics:
         self._labels = labels
         self._reading: asyncio.Future[Samples] | None = None
 
-    async def collect(self, samples: Samples, slices: TimeSlices) -> None:
+    async def collect(self, samples: Samples) -> None:
         """Raises TimeoutError, OSError."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy(), self._labels())

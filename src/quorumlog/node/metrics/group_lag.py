@@ -41,7 +41,7 @@ from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, dead_letter_topic
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -143,32 +143,32 @@ class GroupLagMetrics:
         self._due_s: dict[_Place, float] = {}
         """When each group was last measured, or else first seen. The oldest comes first."""
 
-    async def collect(self, samples: Samples, slices: TimeSlices) -> None:
+    async def collect(self, samples: Samples) -> None:
         """Measure the groups whose turn it is, and write the latest figures of all groups."""
         now_s = asyncio.get_running_loop().time()
-        tables = await self._led_tables(slices)
+        tables = await self._led_tables()
         # Forget the groups that this node no longer leads. New ones get the last turns.
         for place in list(self._due_s):
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             if place not in tables:
                 del self._due_s[place]
                 self._lags.pop(place, None)
         for place in tables:
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             self._due_s.setdefault(place, now_s)
-        measured = await self._measure(tables, slices)
+        measured = await self._measure(tables)
         for place, lags in measured.items():
             del self._due_s[place]  # so that it is inserted at the end
             self._due_s[place] = now_s
             self._lags[place] = lags
         # The first entry has the oldest figures. Without any table, the age is 0.
         samples.set(f.LAG_AGE, now_s - next(iter(self._due_s.values()), now_s))
-        await self._write(samples, slices)
+        await self._write(samples)
 
-    async def _led_tables(self, slices: TimeSlices) -> dict[_Place, _Table]:
+    async def _led_tables(self) -> dict[_Place, _Table]:
         tables = {}
         for raft_group in list(self._host.replicas):
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             server = self._tables.server_of(raft_group)
             if server is None or self._metadata.group(raft_group) is None:
                 continue
@@ -186,12 +186,10 @@ class GroupLagMetrics:
                     for scope in scopes_of(state):
                         if (group := shared.name_at(scope)) is not None:
                             tables[_Place(raft_group, scope)] = _Table(group, False, state)
-                        await slices.pause_if_due()
+                        await defer_if_long(Work.REQUEST)
         return tables
 
-    async def _measure(
-        self, tables: Mapping[_Place, _Table], slices: TimeSlices
-    ) -> dict[_Place, list[_Lag]]:
+    async def _measure(self, tables: Mapping[_Place, _Table]) -> dict[_Place, list[_Lag]]:
         """Measure those of ``tables`` whose figures are oldest, as many as one scrape may."""
         measured: dict[_Place, list[_Lag]] = {}
         questions: list[_Question] = []
@@ -200,7 +198,7 @@ class GroupLagMetrics:
             if len(questions) + other_keys >= POSITIONS_PER_SCRAPE:
                 break
             table = tables[place]
-            progress = await read_progress(table.state, slices, place.scope)
+            progress = await read_progress(table.state, place.scope)
             other_keys += 1 + progress.other_keys
             measured[place] = []
             for topic in self._topics_of(progress):
@@ -208,10 +206,10 @@ class GroupLagMetrics:
                 measured[place].append(lag)
                 for question in self._questions(progress, topic, lag):
                     questions.append(question)
-                    await slices.pause_if_due()
-        backlogs = await self._backlogs(questions, slices)
+                    await defer_if_long(Work.REQUEST)
+        backlogs = await self._backlogs(questions)
         for position, counted_from, partition_progress, lag, add in questions:
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             if position in backlogs and counted_from in backlogs:
                 _, offset = counted_from
                 unread = backlogs[counted_from].records_from(offset)
@@ -249,13 +247,11 @@ class GroupLagMetrics:
             position = dead.partitions[0].group, partition_progress.end or 0
             yield _Question(position, position, partition_progress, lag, _Lag.add_dead_letters)
 
-    async def _backlogs(
-        self, questions: Sequence[_Question], slices: TimeSlices
-    ) -> dict[Position, Backlog]:
+    async def _backlogs(self, questions: Sequence[_Question]) -> dict[Position, Backlog]:
         """Ask all leaders at the same time. Positions without a response are missing."""
         by_node: dict[NodeId, dict[Position, None]] = {}
         for question in questions:
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             raft_group, _offset = question.position
             for node in self._possible_leaders(raft_group):
                 positions = by_node.setdefault(node, {})
@@ -285,7 +281,7 @@ class GroupLagMetrics:
         partition = self._metadata.group(raft_group)
         return () if partition is None else tuple(partition.holders)
 
-    async def _write(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _write(self, samples: Samples) -> None:
         """Write series for the ``max_names`` greatest lags, and one for all others together.
 
         Kafka's tools leave thousands of shared groups without members, whose lags only grow. Those
@@ -295,26 +291,24 @@ class GroupLagMetrics:
         used: list[_Lag] = []
         idle: list[_Lag] = []
         for place, lags in self._lags.items():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             for lag in lags:
                 is_idle = bool(place.scope) and not lag.members
                 (idle if is_idle else used).append(lag)
         idle_names = max(self._max_names // 2, self._max_names - len(used))
-        idle = await _greatest(samples, slices, idle, idle_names)
-        for lag in await _greatest(samples, slices, used + idle, self._max_names):
-            await slices.pause_if_due()
+        idle = await _greatest(samples, idle, idle_names)
+        for lag in await _greatest(samples, used + idle, self._max_names):
+            await defer_if_long(Work.REQUEST)
             _write_lag(samples, lag, lag.group, lag.topic)
 
 
-async def _greatest(
-    samples: Samples, slices: TimeSlices, lags: Sequence[_Lag], count: int
-) -> list[_Lag]:
+async def _greatest(samples: Samples, lags: Sequence[_Lag], count: int) -> list[_Lag]:
     """Return the ``count`` greatest of ``lags``, and add the rest to the series of the others."""
     # A heap with the least lag on top. `-number` decides ties, so that two `_Lag` are never
     # compared.
     worst: list[tuple[tuple[float, ...], _Lag]] = []
     for number, lag in enumerate(lags):
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         heapq.heappush(worst, ((lag.seconds, lag.records, lag.dead_letters, -number), lag))
         if len(worst) > count:
             _write_lag(samples, heapq.heappop(worst)[1], OTHER, OTHER)

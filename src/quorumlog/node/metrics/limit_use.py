@@ -26,7 +26,7 @@ from quorumlog.protocol.names import KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GRO
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.state import TableState
 from quorumlog.types import METADATA_GROUP
@@ -70,8 +70,8 @@ class LimitMetrics:
         self._tables = tables
         self._gossip = gossip
 
-    async def collect(self, samples: Samples, slices: TimeSlices) -> None:
-        uses = [*await self._of_replicas(slices), *self._of_cluster(), *self._of_kafka_groups()]
+    async def collect(self, samples: Samples) -> None:
+        uses = [*await self._of_replicas(), *self._of_cluster(), *self._of_kafka_groups()]
         by_limit: defaultdict[str, list[_Use]] = defaultdict(list)
         for use in uses:
             by_limit[use.limit].append(use)
@@ -80,13 +80,13 @@ class LimitMetrics:
                 samples.raise_to(f.LIMIT_USED, use.used, use.limit, use.name)
                 samples.set(f.LIMIT_MAXIMUM, use.maximum, use.limit, use.name)
 
-    async def _of_replicas(self, slices: TimeSlices) -> list[_Use]:
+    async def _of_replicas(self) -> list[_Use]:
         metadata = self._controller.metadata
         uses: list[_Use] = []
         descriptors = 0
         # A copy, because replicas are opened and closed during the pauses.
         for group, replica in self._host.replicas.copy().items():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             machine = replica.state_machine
             if metadata.group(group) is None or not isinstance(machine, PartitionMachine):
                 continue

@@ -6,7 +6,7 @@ A node counts as it works, but gathers its figures only when they are asked for:
                      └──────> ProblemWatch ──> the problems in `quorumlog cluster status`
 
 A *part* is a function that adds the values of some metrics to ``Samples``. Parts that visit many
-replicas or tokens get ``TimeSlices``, with which they let other tasks run in between.
+replicas or tokens call ``defer_if_long``, with which they let other tasks run in between.
 
 ``node/node.py`` creates one :class:`NodeMetrics` in each worker. The node of a ``file:`` address
 creates it only when a client asks for the status. ``families.py`` (``f``) declares the metrics. The
@@ -41,7 +41,6 @@ from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
 from quorumlog.runtime.metrics import RequestMetrics, Samples
 from quorumlog.runtime.system import descriptor_limit
-from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:
@@ -148,7 +147,7 @@ class NodeMetrics:
             ways_out[name] = self._host.only_copy_advice
         return ways_out
 
-    async def _collect(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _collect(self, samples: Samples) -> None:
         self._read_node(samples)
 
     def _read_node(self, samples: Samples) -> None:
@@ -162,13 +161,13 @@ class NodeMetrics:
         if self._certificates is not None:
             add_certificates(samples, self._certificates, self._clock.wall_ms() / 1000)
 
-    async def _add_tokens(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _add_tokens(self, samples: Samples) -> None:
         tokens = self._controller.metadata.policy.native_tokens()
-        await add_tokens(samples, slices, tokens, self._clock.wall_ms() / 1000)
+        await add_tokens(samples, tokens, self._clock.wall_ms() / 1000)
 
-    async def _add_quotas(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _add_quotas(self, samples: Samples) -> None:
         if self.tenants is not None:
-            await add_quotas(samples, slices, self.tenants, self._storage, self._max_names)
+            await add_quotas(samples, self.tenants, self._storage, self._max_names)
 
     def _add_process(self, samples: Samples) -> None:
         samples.set(f.NODE_INFO, 1, *self._identity, self._controller.cluster_id)

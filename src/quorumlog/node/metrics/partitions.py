@@ -30,7 +30,7 @@ from quorumlog.protocol.names import LOCKS_TABLE, is_internal_table
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import NameLimit, Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.server import TableServer
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -69,14 +69,14 @@ class PartitionMetrics:
         self._traffic: dict[str, Traffic] = {}
         self._expired_leases: Counter[str] = Counter()
 
-    async def collect(self, samples: Samples, slices: TimeSlices) -> None:
+    async def collect(self, samples: Samples) -> None:
         sums = _Sums()
         nodes = count_active(self._metadata.nodes())
         labels: dict[RaftGroupId, str] = {}
         late_purges: dict[str, LatePurge] = {}
         # A copy, because replicas are opened and closed during the pauses.
         for group, replica in self._host.replicas.copy().items():
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
             machine = replica.state_machine
             partition = self._metadata.group(group)
             if partition is None or not isinstance(machine, PartitionMachine):
@@ -101,7 +101,7 @@ class PartitionMetrics:
             if (server := self._tables.server_of(group)) is not None:
                 self._expired_leases[label] += server.expired_leases
                 server.expired_leases = 0
-                await _add_table(samples, slices, server, label)
+                await _add_table(samples, server, label)
         # These could not be opened, so the loop has not seen them.
         sums.states["closed"] += len(self._controller.closed_partitions().keys() - labels.keys())
         self.labels = labels
@@ -241,7 +241,7 @@ def _add_transactions(samples: Samples, replica: Replica, label: str, now_ms: in
     samples.raise_to(f.ABORTED_TRANSACTIONS, len(aborted_of(replica) or ()), label)
 
 
-async def _add_table(samples: Samples, slices: TimeSlices, server: TableServer, label: str) -> None:
+async def _add_table(samples: Samples, server: TableServer, label: str) -> None:
     """Add the figures of a table's partition. Each replica adds its memory, and only the leader the
     rest."""
     state = server.replica.state
@@ -251,7 +251,7 @@ async def _add_table(samples: Samples, slices: TimeSlices, server: TableServer, 
     holders = waiters = 0
     # Each lock has a queue of leases: those that hold it, and then those that wait.
     for queue in list(state.queues.values()):
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         holding = queue.holders
         holders += holding
         waiters += len(queue.leases) - holding

@@ -12,12 +12,10 @@ from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.quotas import DEFAULT
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 
-async def add_quotas(
-    samples: Samples, slices: TimeSlices, tenants: Tenants, storage: Storage, max_names: int
-) -> None:
+async def add_quotas(samples: Samples, tenants: Tenants, storage: Storage, max_names: int) -> None:
     """Add the metrics. Only the first ``max_names`` subjects get series, and those with a quota of
     their own come first."""
     for protocol, count in Counter(peer.protocol for peer, _ in tenants.connections.all()).items():
@@ -30,7 +28,7 @@ async def add_quotas(
     waited_s = {(rate.subject, rate.name): rate.waited_s for rate in tenants.rates.buckets()}
     subjects = dict.fromkeys([*sorted(quotas.by_subject), *sorted(subject for subject, _ in used)])
     for subject in [subject for subject in subjects if subject != DEFAULT][:max_names]:
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
         for name, limit in quotas.limits_of(subject, policy).items():
             samples.set(f.QUOTA_LIMIT, limit, subject, name)
             samples.set(f.QUOTA_USED, used.get((subject, name), 0), subject, name)

@@ -14,8 +14,8 @@ from quorumlog.node.metrics.families import CATALOG, SCRAPE_FAILURES
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.metrics import Samples, exposition
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks, shielded
-from quorumlog.runtime.time_slices import TimeSlices
 
 REST_FACTOR: Final = 4
 """After a collection, the next one waits this many times as long as that one took. So frequent
@@ -24,7 +24,7 @@ _MAX_REST_S: Final = 4.0
 """The time limit of Prometheus is 10 s by default."""
 _LOG_INTERVAL_S: Final = 60.0
 
-Part = Callable[[Samples, TimeSlices], Awaitable[None]]
+Part = Callable[[Samples], Awaitable[None]]
 """Adds the series of some families. No other part has these families."""
 
 _log = get_logger(__name__)
@@ -90,19 +90,18 @@ class Scraper:
             needs_text = self._needs_text
             self._needs_text = False
             began_s = loop.time()
-            slices = TimeSlices()
-            samples = await self._collect(slices)
+            samples = await self._collect()
             self.latest = Collection(samples, loop.time() - began_s, loop.time())
-            text = await _text_of(samples, slices) if needs_text else b""
+            text = await _text_of(samples) if needs_text else b""
             self._rested_s = loop.time() + min(REST_FACTOR * (loop.time() - began_s), _MAX_REST_S)
         return text
 
-    async def _collect(self, slices: TimeSlices) -> Samples:
+    async def _collect(self) -> Samples:
         samples = Samples()
         for name, part in self._parts.items():
             own = Samples()  # kept apart, so that a part that fails leaves no partial sums
             try:
-                await part(own, slices)
+                await part(own)
             except Exception as error:  # the other parts are needed most when one fails
                 self._failures[name] += 1
                 if self._warnings.allows(asyncio.get_running_loop().time()):
@@ -115,11 +114,11 @@ class Scraper:
         return samples
 
 
-async def _text_of(samples: Samples, slices: TimeSlices) -> bytes:
+async def _text_of(samples: Samples) -> bytes:
     lines = []
     for family in CATALOG:
         for line in exposition(family, samples.get(family, {}).items()):
             lines.append(line)
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
     # A name from the command line may have bytes that are not UTF-8.
     return "".join(lines).encode(errors="replace")

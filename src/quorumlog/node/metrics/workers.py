@@ -16,7 +16,7 @@ from typing import Final
 
 from quorumlog.node.metrics import families as f
 from quorumlog.runtime.metrics import exposition
-from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 OF_THE_NODE: Final = frozenset(
     {
@@ -35,11 +35,10 @@ _WITHOUT_LABELS: Final = re.compile(rb"^(\w+) ", re.MULTILINE)
 async def merged(texts: Mapping[int, bytes]) -> bytes:
     """Return one scrape. ``texts`` has the text of each worker by its number. The text is empty if
     the worker has not responded, which the family ``WORKER_UP`` then shows."""
-    slices = TimeSlices()
     by_worker: dict[int, dict[bytes, bytes]] = {}
     for number, text in sorted(texts.items()):
         by_worker[number] = _series_by_family(text)
-        await slices.pause_if_due()
+        await defer_if_long(Work.REQUEST)
     is_up = [((str(number),), bool(texts[number])) for number in by_worker]
     lines = []
     for family in f.CATALOG:
@@ -51,7 +50,7 @@ async def merged(texts: Mapping[int, bytes]) -> bytes:
             continue
         for number, families in by_worker.items():
             lines.append(_with_worker_label(families.get(name, b""), number))
-            await slices.pause_if_due()
+            await defer_if_long(Work.REQUEST)
     return b"".join(lines)
 
 

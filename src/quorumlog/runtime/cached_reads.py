@@ -1,0 +1,60 @@
+"""Reads that use only memory and the page cache, and raise instead of waiting for the disk.
+
+This is a mode of the calling thread, like ``O_NONBLOCK`` for all its files. So the code between an
+event loop and a file needs no second form, and only the implementations of ``Disk`` ask for it.
+"""
+
+import os
+import threading
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+_NO_WAIT: Final[int | None] = getattr(os, "RWF_NOWAIT", None)
+"""Only Linux has it."""
+_MAX_BYTES: Final = 2 * 1024 * 1024
+"""To copy more takes too long for an event loop."""
+
+
+class WouldBlock(Exception):
+    """The read needs the disk. This is no OSError, so that no code takes it for a disk failure."""
+
+
+class _Thread(threading.local):
+    may_block = True
+    buffer = memoryview(bytearray())
+
+
+_thread: Final = _Thread()
+
+
+def cached(read: Callable[[], T]) -> T:
+    """Return the result of ``read``, or raise WouldBlock where it would wait for the disk."""
+    before, _thread.may_block = _thread.may_block, False
+    try:
+        return read()
+    finally:
+        _thread.may_block = before
+
+
+def may_block() -> bool:
+    """False within :func:`cached`."""
+    return _thread.may_block
+
+
+def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> bytes:
+    """As ``File.read_at``, if the page cache has all the bytes. Otherwise raises WouldBlock."""
+    if _NO_WAIT is None or size_bytes > _MAX_BYTES:
+        raise WouldBlock
+    if len(_thread.buffer) < size_bytes:
+        _thread.buffer = memoryview(bytearray(size_bytes))
+    buffer = _thread.buffer[:size_bytes]
+    try:
+        got = os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
+    except OSError:
+        # Also if the file system does not support the flag. A blocking read reports real errors.
+        raise WouldBlock from None
+    if got < size_bytes and byte_position + got < os.fstat(descriptor).st_size:
+        raise WouldBlock
+    return bytes(buffer[:got])
