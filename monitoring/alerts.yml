@@ -83,6 +83,15 @@ groups:
           summary: "{{ $labels.instance }} fails requests with {{ $labels.reason }}."
           description: "See its log, and this reason in the error reference."
 
+      - alert: QuorumlogLoopBlocked
+        expr: >-
+          increase(quorumlog_loop_delay_seconds_bucket{le="+Inf"}[5m])
+          - ignoring (le) increase(quorumlog_loop_delay_seconds_bucket{le="0.1"}[5m]) > 30
+        labels: {severity: warning}
+        annotations:
+          summary: "The event loop of {{ $labels.instance }} is often more than 100 ms late."
+          description: "See the event loop_blocked in its log, and check that it has enough CPU and memory."
+
       - alert: QuorumlogSlowDisk
         expr: histogram_quantile(0.99, rate(quorumlog_disk_flush_duration_seconds_bucket[5m])) > 0.25
         for: 10m

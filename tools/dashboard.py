@@ -100,6 +100,19 @@ ROWS = {
         total("state", "Gossip members", "short", "quorumlog_gossip_members", "max"),
         total("peer", "Clock offsets", "s", "quorumlog_peer_clock_offset_seconds", "avg"),
     ],
+    "Event loop": [
+        Panel(
+            "Delay of the event loop",
+            "s",
+            {"p99 {{instance}}": quantile(0.99, "quorumlog_loop_delay_seconds_bucket", "instance")},
+        ),
+        per_second(
+            "work", "CPU time by class of work", "percentunit", "quorumlog_work_seconds_total"
+        ),
+        per_second(
+            "instance", "Reads that wait for the disk", "short", "quorumlog_disk_read_seconds_total"
+        ),
+    ],
     "Disk and retention": [
         Panel(
             "Flush time (fsync)",

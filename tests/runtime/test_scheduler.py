@@ -80,7 +80,10 @@ def test_clients_get_about_the_same_time_with_any_number_of_tasks(machine):
     machine.iterate(3000)
     assert len(machine.used_s) == 4
     assert min(machine.used_s.values()) > max(machine.used_s.values()) / 2
-    assert machine.scheduler.spent_s[Work.MAINTENANCE] == pytest.approx(machine.used_s[None], 0.02)
+    assert {work for work, cpu_s in machine.scheduler.cpu_s.items() if cpu_s} == {
+        "read",
+        "maintenance",
+    }
 
 
 @pytest.mark.parametrize("urgent_s", [0.0003, 0.002, 0.02])

@@ -89,6 +89,7 @@ from quorumlog.node.joining.long_tags import LongTags, split_tags
 from quorumlog.node.joining.other_clusters import OtherClusters
 from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.lifecycle import Lifecycle
+from quorumlog.node.loop_watch import LoopWatch
 from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.ports.access import Access
 from quorumlog.node.ports.clear_text import warn_if_exposed
@@ -162,6 +163,8 @@ class Node(KeepsFormerNames):
     ``start`` and ``close`` can be repeated, cancelled and called in any order. After ``close``,
     create a new object to start the node again.
     """
+
+    _has_own_process = False
 
     # The private members with these names also work without their underscore.
     _former_names = ("connector_for", "host", "broker", "gate")
@@ -412,6 +415,10 @@ class Node(KeepsFormerNames):
     def _create_metrics(
         self, stack: contextlib.AsyncExitStack, core: NodeCore, resources: Resources
     ) -> None:
+        loop_watch = LoopWatch()
+        stack.callback(loop_watch.close)
+        if self._has_own_process:
+            loop_watch.log_blocking_steps()
         self._metrics = NodeMetrics(
             name=self.name,
             config=self.config,
@@ -423,6 +430,7 @@ class Node(KeepsFormerNames):
             network=(self._gossip, self._peers),
             certificates=self._certificates,
             other_clusters=self._other_clusters.conflicts,
+            loop_delays=loop_watch.delays,
         )
         stack.push_async_callback(self._metrics.close)
 

@@ -35,6 +35,8 @@ class SupervisedNode(Node):
     loop runs.
     """
 
+    _has_own_process = True
+
     def __init__(self, config: NodeConfig, environ: Mapping[str, str]) -> None:
         super().__init__(config)
         self._environ = environ

@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable
 from contextvars import Context, ContextVar
 from enum import StrEnum
 from itertools import chain
-from time import perf_counter
+from time import perf_counter, thread_time
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -93,19 +93,19 @@ class Scheduler:
     """The queue of one event loop.
 
     Attributes:
-        spent_s: the time that the steps of each class have run.
+        cpu_s: the CPU time of the steps of each class.
         waited_s: the time that they have waited in the queue.
     """
 
     def __init__(self, now_s: Callable[[], float] = perf_counter) -> None:
         self._now_s = now_s
-        self.spent_s = dict.fromkeys(Work, 0.0)
+        self.cpu_s = dict.fromkeys(Work, 0.0)
         self.waited_s = dict.fromkeys(Work, 0.0)
         self._usual_step_s = dict.fromkeys(Work, SLICE_S)
         self._flows: dict[tuple[Work, Hashable], _Flow] = {}
         """The flows that have waiting steps, in the order in which they will run."""
         self._running: _Step | None = None
-        self._began_s = 0.0
+        self._began_s = self._began_cpu_s = 0.0
         self._left_s = SLICE_S
         """The rest of the slice, when the running step began."""
         self._is_active = False
@@ -114,6 +114,11 @@ class Scheduler:
         self._urgent_since_s = 0.0
         # The callbacks work for all tasks, and must not keep the variables of one.
         self._context = Context()
+
+    def urgent_cpu_s(self) -> float:
+        """The CPU time of the loop's thread outside of steps."""
+        total_s = thread_time() if self._running is None else self._began_cpu_s
+        return total_s - sum(self.cpu_s.values())
 
     def has_time_left(self) -> bool:
         """Whether the calling task is in a step, and the slice has not ended."""
@@ -149,7 +154,7 @@ class Scheduler:
             del steps[step]
             if not steps:
                 del self._flows[step.flow]
-        self._running, self._began_s = step, self._now_s()
+        self._running, self._began_s, self._began_cpu_s = step, self._now_s(), thread_time()
         self.waited_s[work] += self._began_s - queued_s
 
     def _call_steps(self) -> None:
@@ -178,7 +183,7 @@ class Scheduler:
         self._running = None
         took_s = self._now_s() - self._began_s
         self._left_s -= took_s
-        self.spent_s[step.work] += took_s
+        self.cpu_s[step.work] += thread_time() - self._began_cpu_s
         self._usual_step_s[step.work] = (self._usual_step_s[step.work] + took_s) / 2
         flow = self._flows.get(step.flow)
         if flow is not None:

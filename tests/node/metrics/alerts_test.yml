@@ -242,6 +242,27 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_loop_delay_seconds_bucket{job="quorumlog",instance="a",le="0.1"}', values: 0+592x60}
+      - {series: 'quorumlog_loop_delay_seconds_bucket{job="quorumlog",instance="a",le="+Inf"}', values: 0+600x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLoopBlocked
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The event loop of a is often more than 100 ms late."
+              description: "See the event loop_blocked in its log, and check that it has enough CPU and memory."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_loop_delay_seconds_bucket{job="quorumlog",instance="a",le="0.1"}', values: 0+595x60}
+      - {series: 'quorumlog_loop_delay_seconds_bucket{job="quorumlog",instance="a",le="+Inf"}', values: 0+600x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLoopBlocked
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_disk_delay_seconds{job="quorumlog",instance="a"}', values: 60x60}
     alert_rule_test:
       - eval_time: 30m

@@ -195,7 +195,7 @@ def watch_of(part, calls=None, read_node=lambda samples: None):
 async def test_callers_that_poll_share_the_work_and_take_a_twentieth_of_the_time():
     collections, asked = [], []
 
-    async def part(samples, slices):
+    async def part(samples):
         collections.append(await asyncio.sleep(0.5))
 
     watch = watch_of(part, NodesThatAreDown(asked))
@@ -208,7 +208,7 @@ async def test_callers_that_poll_share_the_work_and_take_a_twentieth_of_the_time
 
 @simulated
 async def test_a_slow_collection_does_not_delay_the_report_and_is_not_taken_for_health():
-    async def part(samples, slices):
+    async def part(samples):
         await asyncio.sleep(3)
         samples.set(f.DEAD_LETTERS, 1, "q", "t")
 
@@ -224,7 +224,7 @@ async def test_a_node_keeps_its_history_without_scrapes_and_callers():
     loop = asyncio.get_running_loop()
     full_s = loop.time() + 2 * HOUR_S
 
-    async def part(samples, slices):
+    async def part(samples):
         samples.set(f.DISK_SIZE, 100_000)
         samples.set(f.DISK_FREE, full_s - loop.time())
 

@@ -77,7 +77,8 @@ class Checks:
 
     def _read_logs(self) -> None:
         for event in self._office.world.new_log_events():
-            if event["level"] in ("warning", "error"):
+            # A busy machine can delay the event loop, which tells nothing of an accident.
+            if event["level"] in ("warning", "error") and event["event"] != "loop_blocked":
                 self._logged.setdefault(event["host"], []).append(event)
 
     async def settled_status(self, wait_s: float | None = None) -> list[Complaint]:

@@ -41,7 +41,7 @@ MAX_PER_CONDITION: Final = 5
 groups, queues and checkpoints, these are the worst ones."""
 
 OVER_TIME: Final = (
-    *(f.LEADER_CHANGES, f.REQUEST_ERRORS, f.FLUSH_DURATION, f.DISK_FREE),
+    *(f.LEADER_CHANGES, f.REQUEST_ERRORS, f.FLUSH_DURATION, f.DISK_FREE, f.LOOP_DELAY),
     *(f.CORRUPTIONS, f.CLEANING_FAILURES, f.OBJECT_FAILURES, f.SCRAPE_FAILURES),
 )
 """The families whose earlier values the conditions need."""
@@ -87,6 +87,7 @@ _MAX_ERRORS_PER_S: Final = 0.1
 _MAX_CLOCK_OFFSET_S: Final = 5
 _MAX_SHARE_OF_FILES: Final = 0.9
 _MAX_SHARE_OF_SLOW_FLUSHES: Final = 0.01
+_MAX_LOOP_STALLS: Final = 30
 _MAX_LAG_S: Final = 10 * _MINUTE_S
 
 _AMPLE_FREE_SHARE: Final = 0.3
@@ -210,6 +211,17 @@ def _requests_fail(node: NodeFacts) -> Iterator[Finding]:
                 f"{node.name} has failed {count:,} requests with {reason} in the last 5 minutes",
                 "See its log, and this reason in the error reference.",
             )
+
+
+def _loop_blocked(node: NodeFacts) -> Iterator[Finding]:
+    delays = node.metrics.increase(f.LOOP_DELAY, 5 * _MINUTE_S)
+    count = delays[("+Inf",)] - delays[("0.1",)]
+    if count > _MAX_LOOP_STALLS:
+        yield Finding(
+            f"the event loop of {node.name} was over 100 ms late {count:,} times in the last 5 "
+            "minutes",
+            "See the event loop_blocked in its log, and check that it has enough CPU and memory.",
+        )
 
 
 def _clocks_disagree(node: NodeFacts) -> Iterator[Finding]:
@@ -576,6 +588,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "NodeNotReady": ("warning", _not_ready),
     "DiskFillsUp": ("warning", _disk_fills_up),
     "MovesWait": ("warning", _moves_wait),
+    "LoopBlocked": ("warning", _loop_blocked),
     "SlowDisk": ("warning", _slow_disk),
     "Corruption": ("warning", _corruption),
     "CleaningFails": ("warning", _cleaning_fails),

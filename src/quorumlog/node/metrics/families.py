@@ -31,6 +31,33 @@ OPEN_FDS = _gauge("process_open_fds", "Open file descriptors.")
 MAX_FDS = _gauge("process_max_fds", "Limit of open file descriptors.")
 START_TIME = _gauge("process_start_time_seconds", "Start of the node, since the Unix epoch.")
 
+CATALOG.begin_section("Event loop")
+LOOP_DELAY = _histogram(
+    "quorumlog_loop_delay_seconds",
+    "Time by which the event loop runs a timer late, measured ten times a second.",
+)
+WORK_TIME = _counter(
+    "quorumlog_work_seconds_total",
+    "CPU time of the event loop for each class of work: read, bulk_write, request, catch_up and "
+    "maintenance, which can wait, and urgent for all else.",
+    "work",
+)
+WORK_WAIT = _counter(
+    "quorumlog_work_wait_seconds_total",
+    "Time that steps have waited in the scheduler. Its rate is the mean length of the queue.",
+    "work",
+)
+WAITING_READS = _gauge(
+    "quorumlog_disk_reads_waiting", "Reads that wait for a reader thread or for the disk."
+)
+DISK_READS = _counter(
+    "quorumlog_disk_reads_total",
+    "Reads on a reader thread: scans, and all that the page cache could not serve.",
+)
+DISK_READ_TIME = _counter(
+    "quorumlog_disk_read_seconds_total", "Duration of these reads, with their wait for a thread."
+)
+
 CATALOG.begin_section("Requests")
 REQUEST_DURATION = _histogram(
     "quorumlog_request_duration_seconds",

@@ -39,7 +39,8 @@ from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
-from quorumlog.runtime.metrics import RequestMetrics, Samples
+from quorumlog.runtime.metrics import Histogram, RequestMetrics, Samples
+from quorumlog.runtime.scheduler import scheduler_of_loop
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP
 
@@ -57,6 +58,7 @@ class NodeMetrics:
         requests: the counts and durations of the node's calls.
         network: the node's gossip and its connections to other nodes. None: it has no network.
         other_clusters: returns a message and an action for each node of another cluster.
+        loop_delays: how late the event loop runs. None: a node that may sleep does not measure it.
 
     Attributes:
         scraper: collects the metrics.
@@ -79,6 +81,7 @@ class NodeMetrics:
         network: "tuple[Gossip, GrpcPeers] | None" = None,
         certificates: "NodeCertificates | None" = None,
         other_clusters: Callable[[], Sequence[tuple[str, str]]] = tuple,
+        loop_delays: Histogram | None = None,
     ) -> None:
         host, controller, tables = core.host, core.controller, core.broker.tables
         disk, executor, clock = resources.disk, resources.executors.disk, resources.clock
@@ -90,6 +93,7 @@ class NodeMetrics:
         self._identity = (host.node_id, name, config.rack, quorumlog.__version__)
         """The labels of ``quorumlog_node_info``, but for the id of the cluster, which comes
         later."""
+        self._loop_delays = loop_delays
         self._counted = requests
         self._is_ready = is_ready
         self._host = host
@@ -153,6 +157,7 @@ class NodeMetrics:
     def _read_node(self, samples: Samples) -> None:
         """Add the metrics that are only read from attributes. This is quick, and never waits."""
         self._add_process(samples)
+        self._add_loop(samples)
         self._add_requests(samples)
         self._add_metadata(samples)
         self._add_disk(samples)
@@ -175,6 +180,18 @@ class NodeMetrics:
         samples.set(f.CPU, time.process_time())
         samples.set(f.MAX_FDS, descriptor_limit())
         samples.set(f.START_TIME, self._started_s)
+
+    def _add_loop(self, samples: Samples) -> None:
+        if self._loop_delays is not None:
+            samples.set(f.LOOP_DELAY, self._loop_delays)
+        scheduler, reads = scheduler_of_loop(), self._host.reads
+        for work, spent_s in scheduler.cpu_s.items():
+            samples.set(f.WORK_TIME, spent_s, work.value)
+            samples.set(f.WORK_WAIT, scheduler.waited_s[work], work.value)
+        samples.set(f.WORK_TIME, scheduler.urgent_cpu_s(), "urgent")
+        samples.set(f.WAITING_READS, reads.waiting)
+        samples.set(f.DISK_READS, reads.completed)
+        samples.set(f.DISK_READ_TIME, reads.waited_s)
 
     def _add_requests(self, samples: Samples) -> None:
         requests = self._counted

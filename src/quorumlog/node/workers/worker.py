@@ -62,6 +62,8 @@ _SCRAPE_TIMEOUT_S: Final = 7.0
 class WorkerNode(Node):
     """A node that reports to the supervisor, and stops when that has ended."""
 
+    _has_own_process = True
+
     def __init__(self, config: NodeConfig, assignment: Assignment, channel: socket.socket) -> None:
         super().__init__(replace(config, workers=None))
         self._assignment = assignment
