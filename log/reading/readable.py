@@ -1,9 +1,12 @@
 """The reading interface of a log."""
 
+from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.state import LogState
@@ -123,6 +126,21 @@ class ReadableLog(LogView):
     def timestamp_of(self, offset: int) -> int:
         """The time of the batch that contains ``offset``. Errors as ``index_of_offset``."""
         return self.preceding_header(self.index_of_offset(offset) + 1).timestamp_ms
+
+    def end_of_term(self, term: int, end_offset: int) -> tuple[int, int]:
+        """The last term up to ``term`` that has records before ``end_offset``, or else ``term``,
+        and the offset at which the records of later terms begin."""
+
+        def term_of(offset: int) -> int:
+            return self.term_at(self.index_of_offset(offset))
+
+        while True:
+            offsets = range(self.start_offset, min(end_offset, self.end_offset))
+            # Repeated if records are deleted in the meantime.
+            with suppress(OffsetOutOfRange, IndexOutOfRange):
+                # Terms never fall along a log, so a binary search finds the first later one.
+                end = offsets.start + bisect_right(offsets, term, key=term_of)
+                return term if end == offsets.start else term_of(end - 1), end
 
     def batches(self, first_index: int) -> Iterator[Batch]:
         """The batches from ``first_index`` to the present last one. Errors as ``slice``."""

@@ -15,7 +15,7 @@ import errno
 import hashlib
 import os
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from random import Random
@@ -44,6 +44,7 @@ class SimFile:
 
     def read_at(self, position: int, size_bytes: int) -> bytes:
         self._before("read")
+        self._disk.before_read(self._path)
         data = bytes(memoryview(self._inode.data)[position : position + size_bytes])
         self._disk.read_bytes += len(data)
         return data
@@ -137,6 +138,8 @@ class SimDisk:
         self.changes = 0
         self.read_bytes = 0
         """The number of bytes that all reads have returned."""
+        self.before_read: Callable[[str], None] = lambda path: None
+        """Called before a file is read, or opened only for reading."""
         self.locked: set[str] = set()
         self.spare_handles = True
         """The result of ``has_spare_handles``."""
@@ -230,6 +233,7 @@ class SimDisk:
 
     def open_readonly(self, path: str) -> SimFile:
         self.count("open", path)
+        self.before_read(path)
         return SimFile(self, self._inode(path), path, is_writable=False)
 
     def has_spare_handles(self) -> bool:

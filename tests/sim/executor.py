@@ -3,12 +3,17 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from sim.process import Process
 
 T = TypeVar("T")
+
+IN_THREAD: ContextVar[bool] = ContextVar("in_thread", default=False)
+"""Whether an executor runs the present code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +70,7 @@ class SimExecutor:
             del self._unfinished[number]
             self._lag_s()
             try:
-                result = function()
+                result = _in_thread(function)
             except Exception as error:
                 loop.call_later(duration_s - effect_s, _fail, done, error)
             else:
@@ -83,7 +88,15 @@ class SimExecutor:
         """
         unfinished, self._unfinished = self._unfinished, {}
         for function in unfinished.values():
-            limit(function)
+            limit(partial(_in_thread, function))
+
+
+def _in_thread(function: Callable[[], T]) -> T:
+    token = IN_THREAD.set(True)
+    try:
+        return function()
+    finally:
+        IN_THREAD.reset(token)
 
 
 def _succeed(done: "asyncio.Future[Any]", result: object) -> None:

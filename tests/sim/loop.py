@@ -8,13 +8,14 @@ Executors, threads and sockets raise an error.
 
 import asyncio
 import heapq
+import random
 import traceback
 import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context, copy_context
-from itertools import count
+from itertools import accumulate, count
 from typing import Any, Final, TypeVar, TypeVarTuple
 from weakref import WeakSet
 
@@ -131,7 +132,9 @@ class SimLoop(asyncio.BaseEventLoop):
         self._disposing = False
         self._outside = Context()
         # Code takes no virtual time. So that steps end all the same, each look at this clock does.
-        SCHEDULERS[self] = Scheduler(count(step=0.0002).__next__)
+        rng = random.Random(0)
+        durations_s = (0.001 if rng.random() < 0.2 else 0.00005 for _ in count())
+        SCHEDULERS[self] = Scheduler(accumulate(durations_s).__next__)
 
     # -- time and turns ------------------------------------------------------------------------
 

@@ -45,6 +45,7 @@ from sim.mutants_of_kafka import KAFKA_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
+from sim.mutants_of_reads import READ_MUTANTS
 from sim.mutants_of_restores import RESTORE_MUTANTS
 from sim.mutants_of_rounds import ROUND_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
@@ -478,5 +479,6 @@ MUTANTS: Final = (
     *MACHINE_MUTANTS,
     *RESTORE_MUTANTS,
     *TIERING_MUTANTS,
+    *READ_MUTANTS,
     *TRANSACTION_MUTANTS,
 )

@@ -43,10 +43,13 @@ from sim.key_stores import SimKeyStores
 from sim.loop import SimLoop, SimulationError
 from sim.membership import CLUSTER_ID, Roster
 from sim.network import SimNetwork
+from sim.page_cache import PageCache
 from sim.process import Process, State
 from sim.rpc import REFUSED, RpcFabric, RpcServer
 from sim.trace import Trace
 
+_LATE_READS = ExecutorSpeed(longest_s=0.01, slow_chance=0.1, slow_s=0.3)
+"""Reads overtake each other, and last through elections, deletions and uploads."""
 DATA_DIRECTORY = "data/groups"
 
 _STOP_LIMIT_S = 10.0
@@ -68,6 +71,7 @@ class NodeSettings:
     max_skew_ms: int
     disk_bytes: int | None = None
     """The size of the disk, or None for no limit."""
+    cache_misses: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +182,8 @@ class SimNode:
             world.loop, rng, world.settings.max_drift, world.settings.max_skew_ms
         )
         self._key_stores = SimKeyStores(random.Random(f"{node_id}/key stores"))
+        # The seed has chosen the wall clock, so this takes no number from its other generators.
+        self._read_rng = random.Random(f"{node_id}/reads/{self.clock.wall_ms()}")
         self.incarnation = 0
         self.may_fail = False
         """A disk error was injected, so this process may fence replicas or end."""
@@ -322,6 +328,8 @@ class SimNode:
 
     async def _start(self, process: Process) -> None:
         world = self.world
+        cache = PageCache(world.loop, self.node_id, self._read_rng, world.settings.cache_misses)
+        self.disk.before_read = cache.before_read
         self._executor = executor = SimExecutor(
             process, self.rng, world.settings.executor, self._work_begins, self._flush_lag_s
         )
@@ -368,6 +376,8 @@ class SimNode:
         )
 
     def _resources(self, executor: SimExecutor) -> Resources:
+        settings = self.world.settings
+        read_speed = _LATE_READS if settings.cache_misses else settings.executor
         return Resources(
             self.disk,
             self.clock,
@@ -376,7 +386,7 @@ class SimNode:
                 hard_state=executor,
                 key_index=executor,
                 compaction=executor,
-                reads=executor,
+                reads=SimExecutor(self.process, self._read_rng, read_speed),
             ),
             self._key_stores,
             self.rng,

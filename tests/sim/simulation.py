@@ -616,6 +616,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
             fsync_interval_s=swarm.fsync_interval_s,
         ),
         limits=Limits(),
+        cache_misses=swarm.cache_misses,
         scrubs="corruption" in swarm.faults,
         retention=RetentionConfig(
             interval_s=0.25,

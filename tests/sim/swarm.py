@@ -168,6 +168,8 @@ class Swarm:
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False
     """The wall clock of one node is wrong by minutes to days."""
+    cache_misses: float = 0.0
+    """The share of reads that the page cache cannot serve (:mod:`sim.page_cache`)."""
     real_transport: bool = False
     """Messages between nodes pass through the real streams (:mod:`sim.streams.cluster`)."""
     era: str = ""
@@ -229,6 +231,7 @@ class Swarm:
             holders=rng_for(seed, "holders").choice((0, 0, 0, 0, 2, 3)),
             keyed=rng_for(seed, "keyed").choice((0, 0, 0, 0, 0, 0, 2, 3)),
             producer_memory_s=rng_for(seed, "memory").choice((0.0, 0.5, LONG_MEMORY_S)),
+            cache_misses=rng_for(seed, "page cache").choice((0.0, 0.0, 0.1, 1.0)),
             journal=_draw_journal(rng_for(seed, "journal")),
             recreates_topic=not moves and rng_for(seed, "renewal").random() < _RECREATION_SHARE,
         )

@@ -14,7 +14,6 @@ no records: if another node leads, it raises ``NotLeader`` with that node's addr
 """
 
 import asyncio
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -178,7 +177,7 @@ class Broker:
     def _scans(self) -> "Scans":
         from quorumlog.broker.partition.scans import Scans
 
-        return Scans(self._host.executor)
+        return Scans(self._host.reads)
 
     @cached_property
     def log_reading(self) -> "LogReading":
@@ -653,6 +652,7 @@ class Broker:
             CodecUnavailable: this node lacks the library for a translation.
         """
         info = self.metadata.partition(topic, partition, topic_id)
+        topic_id = topic_id or self._metadata.topic_id(topic)
         replica = self._leading(info) if not allow_follower else self._hosted(info)
         watermark = replica.high_watermark
         if max_wait_s > 0 and _end_for(isolation, replica) <= offset <= watermark.value:
@@ -669,6 +669,7 @@ class Broker:
         aborted = aborted_of(replica) if isolation is _STABLE else None
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
+        fetch: Fetch | None
         try:
             if offset < replica.log.start_offset:
                 fetch = await self._download(replica, offset, max_bytes, start, end, wanted)
@@ -680,6 +681,12 @@ class Broker:
                 fetch = recent
         except Corrupt as error:
             self._raise_damaged(replica, error)
+        if fetch is None:
+            # With the id, because the name may be another topic's by now.
+            again = partial(self.fetch, methods=methods, isolation=isolation)
+            return await again(
+                topic, partition, offset, max_bytes, 0, allow_follower, topic_id, wanted
+            )
         if aborted is not None:
             fetch = self._without_aborted(fetch, offset, aborted)
         # Before the traffic is counted, because a translation may end earlier.
@@ -703,15 +710,16 @@ class Broker:
 
     async def _replay(
         self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
-    ) -> Fetch:
-        """Read records that the local log has at the time of the call, as work that can wait."""
+    ) -> Fetch | None:
+        """Read from the local log, as work that can wait. None: the records were deleted or have
+        moved to the bucket meanwhile, so the fetch starts again."""
         await defer(Work.READ)
         try:
             fetched = await replica.read(partial(replica.log.fetch, offset, max_bytes, end))
         except OffsetOutOfRange:
-            # The records were deleted meanwhile, and then this raises, or have moved to the bucket.
-            start, _ = self._range_around(replica, offset, _STABLE)
-            return await self._download(replica, offset, max_bytes, start, end, None)
+            if offset >= replica.log.start_offset:
+                raise
+            return None
         await defer(Work.READ)  # for the caller, which converts and sends them
         return Fetch(fetched.data, fetched.next_offset, start, end, False, fetched.is_plain)
 
@@ -725,7 +733,6 @@ class Broker:
         wanted: ReadFilter | None,
     ) -> Fetch:
         """Read records that are only in the bucket."""
-        await defer(Work.READ)
         data, stop = await self._uploaded(replica).fetch(offset, max_bytes, wanted)
         if wanted is not None:
             data, stop = await self._scans.filter(data, offset, stop, wanted)
@@ -925,7 +932,7 @@ class Broker:
                 await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
             )
         is_uploaded = offset < min(led.replica.log.start_offset, end)
-        appended_by_ms = timestamp_of(led.replica, offset) if is_uploaded else None
+        appended_by_ms = await timestamp_of(led.replica, offset) if is_uploaded else None
         may_have_holes = not is_full(led.replica, range(first, end))
         return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes)
 
@@ -937,7 +944,7 @@ class Broker:
         from quorumlog.broker.partition.record_counts import RecordCounts
 
         replica = self.led(topic, partition, topic_id).replica
-        counts = RecordCounts(replica, self._host.executor, self._controller.bucket_reader)
+        counts = RecordCounts(replica, self._controller.bucket_reader)
         try:
             return await counts.start_of_last(count, end)
         except Corrupt as error:
@@ -953,7 +960,7 @@ class Broker:
         replica = self.led(topic, partition, topic_id).replica
         until_s = asyncio.get_running_loop().time() + COUNT_S
         try:
-            return await RecordCounts(replica, self._host.executor, None, until_s).unread(positions)
+            return await RecordCounts(replica, None, until_s).unread(positions)
         except Corrupt as error:
             self._raise_damaged(replica, error)
 
@@ -962,20 +969,13 @@ class Broker:
         later terms begin. None: there was no such term. Raises as :meth:`find_offset`."""
         led = self.led(topic, partition)
         await led.read_barrier()
-        log = led.replica.log
-        # Not the stable offset: a consumer beyond that would conclude that records are lost.
-        offsets = range(log.start_offset, led.replica.high_watermark.value)
-        if not 0 <= term <= led.replica.core.term:
+        replica, present_term = led.replica, led.replica.core.term
+        if not 0 <= term <= present_term:
             return None
-
-        def term_of(offset: int) -> int:
-            return log.term_at(log.index_of_offset(offset))
-
-        # Terms never fall along a log, so a binary search finds the first offset of a later one.
-        end = offsets.start + bisect_right(offsets, term, key=term_of)
-        is_exact = end == offsets.start or term == led.replica.core.term
-        last_term = term if is_exact else term_of(end - 1)
-        return last_term, end
+        # Not the stable offset: a consumer beyond that would conclude that records are lost.
+        search = partial(replica.log.end_of_term, term, replica.high_watermark.value)
+        last_term, end = await replica.read(search)
+        return term if term == present_term else last_term, end
 
     async def delete_before(
         self, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC

@@ -197,7 +197,7 @@ async def test_a_count_without_time_keeps_records_and_hides_no_lag():
         await write(one, COMMIT, 3)
         await write(two, ABORT, 5)
         now_s = asyncio.get_running_loop().time()
-        counts = RecordCounts(cluster.replica(), cluster.nodes["a"].host.executor, None, now_s)
+        counts = RecordCounts(cluster.replica(), None, now_s)
         assert await counts.start_of_newest(1) == 0
         assert await counts.unread([1]) == {1: (7, 1)}
         assert counts.is_late

@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from quorumlog.api.serving.duplex import Receive, Send
 from quorumlog.broker.access.callers import Caller, Credentials
@@ -27,7 +27,6 @@ from support.kafka_wire import MemoryTransport
 
 METHOD: Final = "/Kafka"
 
-_PAUSE_CHANCE: Final = 0.2
 
 Misses = Callable[[str, str], bool]
 """Returns whether the gossip of a node reports a member as failed."""
@@ -51,17 +50,6 @@ class _WithPorts(RosterMembership):
             tags={**member.tags, KAFKA_TAG: member.tags["rpc"]},
             state=MemberState.FAILED if has_failed else member.state,
         )
-
-
-class _RandomSlices:
-    """The real slices end by the real time, which differs between runs."""
-
-    def __init__(self, rng: random.Random) -> None:
-        self._rng = rng
-
-    async def pause_if_due(self) -> None:
-        if self._rng.random() < _PAUSE_CHANCE:
-            await asyncio.sleep(0)
 
 
 class Sessions:
@@ -100,7 +88,6 @@ class KafkaPort(Sessions):
             return world.fabric.new_client([node.address], process, rng, timeout_s, node.clock)
 
         gossip = GossipView(_WithPorts(node, misses), lambda: world.cluster_id)
-        slices: Any = _RandomSlices(rng)
         kafka = KafkaNode(
             node.broker,
             services.gate,
@@ -109,7 +96,6 @@ class KafkaPort(Sessions):
             own_client,
             services.requests,
             tenants=services.tenants,
-            slices=slices,
             transactions=services.transactions,
         )
         super().__init__(world.loop, process, kafka)

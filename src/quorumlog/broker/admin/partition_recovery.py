@@ -26,9 +26,10 @@ from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.copies import Copy
 from quorumlog.broker.status.safety import names_of
-from quorumlog.broker.status.survey import GROUPS_PER_TURN, MAX_GROUPS
+from quorumlog.broker.status.survey import MAX_GROUPS
 from quorumlog.errors import InvariantViolation, QuorumlogError, Unavailable, UnsafeChange
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -69,12 +70,11 @@ class PartitionRecovery:
         eligible = metadata.eligible_nodes(eligible_nodes(broker, up, 1))
         bucket = broker.bucket.access()
         steps = []
-        for count, (topic, partition) in enumerate(partitions, 1):
+        for topic, partition in partitions:
             spare = sorted(bucket.candidates(topic, eligible, 1))
             if step := planner.step_for(topic, partition, copies[partition.group], spare):
                 steps.append(step)
-            if count % GROUPS_PER_TURN == 0:
-                await asyncio.sleep(0)
+            await defer_if_long(Work.REQUEST)
         return steps
 
     async def _survey(

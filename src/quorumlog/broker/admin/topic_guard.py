@@ -18,7 +18,6 @@ the ``LeaderRelay``. An event store uses partition 0 of its topic, with one key 
 events.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -47,6 +46,7 @@ from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer
 
 HOW_TO_FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
 _READ_BYTES: Final = 128 * 1024
@@ -185,8 +185,8 @@ class TopicGuard:
                 for batch in iterate_batches(fetched.data):
                     # Decoding is the check. A deque of length 0 discards the rows.
                     deque(decode_rows(batch, offset), maxlen=0)
+                    await defer(Work.READ)
                 offset = fetched.next_offset
-                await asyncio.sleep(0)
         except (OffsetOutOfRange, ProtocolError) as error:
             raise InvalidArgument(
                 f"topic {name!r} cannot become a table ({error}): create another topic"

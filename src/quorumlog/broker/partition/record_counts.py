@@ -42,7 +42,6 @@ from quorumlog.log.cleaning.counting import (
 )
 from quorumlog.log.format.batch import iterate_batches
 from quorumlog.log.log import SegmentInfo
-from quorumlog.ports import Executor
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import PAGE_BYTES, Offset
@@ -68,7 +67,6 @@ class RecordCounts:
     def __init__(
         self,
         replica: Replica,
-        executor: Executor,
         bucket: BucketReader | None = None,
         until_s: float = math.inf,
     ) -> None:
@@ -76,7 +74,6 @@ class RecordCounts:
         loop, nothing more is read."""
         self.is_late = False
         self._replica = replica
-        self._executor = executor
         self._uploaded = None if bucket is None else UploadedRecords(replica, bucket)
         self._until_s = until_s
         self._end = stable_offset_of(replica)
@@ -203,7 +200,7 @@ class RecordCounts:
                 # The records may be deleted or uploaded meanwhile.
                 with suppress(OffsetOutOfRange, IndexOutOfRange):
                     read = partial(read_block, log, info, offset, self._is_aborted)
-                    block = await self._executor.run(read)
+                    block = await self._replica.reads.in_thread(read, Work.REQUEST)
                     is_cut = offset == first_end and (info.is_active or offset < info.next_offset)
                     cache.put(log, info, block, is_cut=is_cut)
             if block is None:
@@ -244,7 +241,7 @@ class RecordCounts:
         data, stop = await self._uploaded.fetch(offsets.start, PAGE_BYTES, None)
         counted = range(offsets.start, min(stop, offsets.stop))
         count = partial(count_batches, iterate_batches(data), counted, self._is_aborted)
-        return await self._executor.run(count)
+        return await self._replica.reads.in_thread(count, Work.REQUEST)
 
     async def _runs(self, block: Block, offset: int) -> Sequence[range]:
         """The offsets of the records of ``block`` from ``offset`` on. Where that is not known,
@@ -255,7 +252,7 @@ class RecordCounts:
         if runs is None and offsets.start >= log.start_offset and offsets and self._may_read():
             with suppress(OffsetOutOfRange, IndexOutOfRange):
                 read = partial(read_offsets, log, offsets, self._is_aborted)
-                runs = (await self._executor.run(read)).runs
+                runs = (await self._replica.reads.in_thread(read, Work.REQUEST)).runs
         elif runs is None and start_of(self._replica) <= offsets.start < log.start_offset:
             again = await self._download(offsets)
             runs = again.runs if again is not None and again.offsets == offsets else None

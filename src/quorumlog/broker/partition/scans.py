@@ -16,7 +16,8 @@ from quorumlog.errors import Closed, NotLeader
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.filtering.step import Matches, Step
 from quorumlog.log.log import Log
-from quorumlog.ports import Executor
+from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.runtime.scheduler import Work, defer
 
 T = TypeVar("T")
 
@@ -27,12 +28,11 @@ MAX_QUEUED_S: Final = 2.0
 class Scans:
     """The queue of one node for the steps of filtered reads.
 
-    One step runs at a time. More would compete for the interpreter, and take the threads that
-    flush.
+    One step runs at a time. More would compete for the interpreter.
     """
 
-    def __init__(self, executor: Executor) -> None:
-        self._executor = executor
+    def __init__(self, reads: DiskReads) -> None:
+        self._reads = reads
         self._turn = asyncio.Lock()
 
     async def step(
@@ -69,8 +69,8 @@ class Scans:
         except TimeoutError:
             return None
         try:
-            await asyncio.sleep(0)  # the executor of a node in memory runs in the event loop
-            return await self._executor.run(step)
+            await defer(Work.READ)  # the executor of a node in memory runs in the event loop
+            return await self._reads.in_thread(step)
         except Closed as error:
             raise NotLeader("this node has closed its replica of the partition") from error
         finally:

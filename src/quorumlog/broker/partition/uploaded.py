@@ -29,6 +29,7 @@ it and the high watermark is valid, and a reader waits there.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.broker.partition.machine import PartitionMachine
@@ -45,6 +46,7 @@ from quorumlog.errors import (
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import Batch
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import together
 from quorumlog.types import PAGE_BYTES, Offset
 
@@ -126,7 +128,7 @@ async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> 
         machine.watchers.discard(changed.set)
 
 
-def timestamp_of(replica: Replica, offset: int) -> int:
+async def timestamp_of(replica: Replica, offset: int) -> int:
     """The time of the record at ``offset``, or a later one if it is in the bucket. Makes no request
     to it. Raises as ``Log.timestamp_of``."""
     catalog = catalog_of(replica)
@@ -134,7 +136,7 @@ def timestamp_of(replica: Replica, offset: int) -> int:
         for extent in catalog.recent:
             if offset < extent.next_offset:
                 return extent.last_timestamp_ms
-    return replica.log.timestamp_of(offset)
+    return await replica.read(partial(replica.log.timestamp_of, offset), Work.REQUEST)
 
 
 class UploadedRecords:
@@ -238,6 +240,20 @@ class UploadedRecords:
 
     async def offset_for_time(self, timestamp_ms: int, end_offset: int) -> int:
         """As ``Log.offset_for_time``, for the whole partition."""
+        log = self._replica.log
+        while True:
+            offset = await self._uploaded_offset_for_time(timestamp_ms)
+            if offset is not None:
+                return offset
+            local_start = log.start_offset
+            offset = await self._replica.read(
+                partial(log.offset_for_time, timestamp_ms, end_offset)
+            )
+            # Otherwise the record may have moved to the bucket, or was deleted, during the read.
+            if log.start_offset == local_start:
+                return offset
+
+    async def _uploaded_offset_for_time(self, timestamp_ms: int) -> int | None:
         while True:
             catalog = catalog_of(self._replica)
             if catalog is None or not catalog.has_records:
@@ -252,7 +268,7 @@ class UploadedRecords:
             # If more records were uploaded meanwhile, the local log no longer has them: look again.
             if catalog_of(self._replica) == catalog:
                 break
-        return self._replica.log.offset_for_time(timestamp_ms, end_offset)
+        return None
 
     async def _read(self, offset: int | None, read: Callable[[Catalog], Awaitable[T]]) -> T:
         """Call ``read`` with the present catalog, and again if that was outdated meanwhile.

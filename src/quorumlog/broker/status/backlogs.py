@@ -66,14 +66,14 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
             from quorumlog.broker.partition.record_counts import RecordCounts
 
             with suppress(QuorumlogError, OSError):
-                counted = await RecordCounts(replica, host.executor, None, until_s).unread(offsets)
+                counted = await RecordCounts(replica, None, until_s).unread(offsets)
         for offset in offsets:
             await defer_if_long(Work.REQUEST)
             unread = range(max(offset, start), end)
             records, first = counted.get(offset, (len(unread), unread.start))
             # A damaged record only leaves its position out. Consumers and the scrubber report it.
             with suppress(QuorumlogError, OSError):
-                age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if records else 0
+                age_ms = host.clock.wall_ms() - await timestamp_of(replica, first) if records else 0
                 backlogs[group, offset] = Backlog(start, end, max(age_ms, 0), len(unread) - records)
     return backlogs
 

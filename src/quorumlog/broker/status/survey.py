@@ -33,6 +33,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -49,8 +50,6 @@ _ELECTION_WAIT_TIMEOUTS: Final = 5
 """The same in election timeouts, for nodes with a long one. A round of an election begins after at
 most two of them, and a split vote needs a second round."""
 
-GROUPS_PER_TURN: Final = 500
-"""Groups that are checked in one turn of the event loop. That takes about 2 ms."""
 
 MAX_CLOSED: Final = 1000
 """Closed replicas in the report of one node, and as many recovering ones."""
@@ -208,9 +207,8 @@ class GroupSurvey:
         held_back: list[HeldBack] = []
         recovering: list[RaftGroupId] = []
         replicas = self._host.replicas
-        for number, group in enumerate(groups or tuple(replicas), 1):
-            if number % GROUPS_PER_TURN == 0:
-                await asyncio.sleep(0)
+        for group in groups or tuple(replicas):
+            await defer_if_long(Work.REQUEST)
             replica = replicas.get(group)
             if replica is not None and replica.core.recovering:
                 recovering.append(group)

@@ -254,7 +254,7 @@ class RetentionReconciler:
 
         bucket = None if self._has_bucket_failed else self._bucket
         until_s = asyncio.get_running_loop().time() + _COUNT_S
-        counts = RecordCounts(replica, self._host.executor, bucket, until_s)
+        counts = RecordCounts(replica, bucket, until_s)
         if counts_bytes and limits.bytes is not None:
             try:
                 segments = await counts.with_committed_sizes(segments, limits.bytes)

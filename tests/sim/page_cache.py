@@ -1,0 +1,60 @@
+"""The page cache of a simulated node, and the rule that its event loop waits for no read."""
+
+import inspect
+import random
+
+from quorumlog.runtime.cached_reads import WouldBlock, may_block
+from sim.executor import IN_THREAD
+from sim.history import Violation
+from sim.process import PROCESS
+
+_EXEMPT = (
+    "quorumlog.broker.broker.Broker._read",
+    # Key indexes and tables.
+    "quorumlog.broker.partition.key",
+    "quorumlog.tables.",
+    # Replication and maintenance.
+    "quorumlog.broker.metadata.",
+    "quorumlog.broker.partition.kept_catalogs.",
+    "quorumlog.broker.reconcilers.",
+    "quorumlog.replication.applier.",
+    "quorumlog.replication.catch_up.",
+    "quorumlog.replication.core.",
+    "quorumlog.replication.flush_place.",
+    "quorumlog.replication.space_reserve.",
+    "quorumlog.replication.trimmer.",
+)
+
+
+class PageCache:
+    """Lacks the data of a read with the probability ``miss_chance``."""
+
+    def __init__(self, loop, node_id: str, rng: random.Random, miss_chance: float) -> None:
+        self._loop = loop
+        self._node_id = node_id
+        self._rng = rng
+        self._miss_chance = miss_chance
+
+    def before_read(self, path: str) -> None:
+        if not may_block():
+            if self._rng.random() < self._miss_chance:
+                raise WouldBlock
+            return
+        process = PROCESS.get()
+        if process is None or process.name != self._node_id or IN_THREAD.get():
+            return
+        caller = _caller_in_product()
+        if caller is not None and not caller.startswith(_EXEMPT):
+            # Not raised, because the product could handle it.
+            error = Violation(f"{caller} reads {path} in the event loop, and may block")
+            self._loop.call_exception_handler({"message": "a blocking read", "exception": error})
+
+
+def _caller_in_product() -> str | None:
+    """The function that has called the log. None: it is a checker, in a callback of the node."""
+    frame = inspect.currentframe()
+    below = (__name__, "sim.disk", "quorumlog.log.", "quorumlog.runtime.", "contextlib")
+    while frame.f_globals["__name__"].startswith(below):
+        frame = frame.f_back
+    module = frame.f_globals["__name__"]
+    return f"{module}.{frame.f_code.co_qualname}" if module.startswith("quorumlog.") else None
