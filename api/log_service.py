@@ -14,6 +14,7 @@ The modules of the streams are imported at their first call, because a lone node
 """
 
 import asyncio
+import sys
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -180,7 +181,7 @@ class LogService:
         self, request: quorumlog_pb2.ConsumeRequest, caller: Caller
     ) -> AsyncIterator[FetchMessage]:
         """Read from an offset on. At the end of the log, the broker waits for new records. The
-        flow control of the connection limits the reading.
+        client's allowance and the flow control of the connection limit the reading.
 
         The stream ends if the topic is deleted, even if the client has not passed an id: the same
         offsets have other records in a topic that is created again.
@@ -227,10 +228,11 @@ class LogService:
         offset = await self._offset(topic, partition, request.start, topic_id)
         rates = self._rates
         principal = self._gate.principal_of(caller)
+        allowance_bytes = request.allowance_bytes or sys.maxsize
         while True:
-            size_bytes = (
-                rates.read_size(principal, topic, max_bytes) if rates.are_set else max_bytes
-            )
+            size_bytes = min(max_bytes, allowance_bytes)
+            if rates.are_set:
+                size_bytes = rates.read_size(principal, topic, size_bytes)
             fetch = await self._broker.fetch(
                 topic,
                 partition,
@@ -241,6 +243,11 @@ class LogService:
                 wanted=wanted,
                 methods=request.methods,
             )
+            message = self._message_of(fetch, topic, offset)
+            sent_bytes = len(message.batches)
+            if sent_bytes > allowance_bytes:
+                yield replace(message, batches=b"", next_offset=offset, withheld_bytes=sent_bytes)
+                return
             if rates.are_set:
                 turn = rates.book_read(principal, [(topic, len(fetch.data))])
                 # Empty messages while the quota holds the data back, so that the client does not
@@ -249,7 +256,10 @@ class LogService:
                     yield self._message_of(
                         replace(fetch, data=b"", next_offset=offset), topic, offset
                     )
-            yield self._message_of(fetch, topic, offset)
+            yield message
+            allowance_bytes -= sent_bytes
+            if allowance_bytes < sent_bytes:
+                return
             offset = fetch.next_offset
             if not follow and offset >= fetch.high_watermark:
                 return

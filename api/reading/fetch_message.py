@@ -23,6 +23,7 @@ _BATCHES_HEAD: Final = Encodings(lambda length: b"\x0a" + varint(length) if leng
 _TOPIC_PARTITIONS: Final = Encodings(lambda count: b"\x28" + varint(count) if count else b"")
 _HAS_TAIL: Final = b"\x30\x01"
 _IS_FILTERED: Final = b"\x38\x01"
+_HAS_ALLOWANCE: Final = b"\x40\x01"
 
 
 @dataclass(slots=True)
@@ -35,6 +36,7 @@ class FetchMessage:
     high_watermark: int
     topic_partitions: int = 0
     is_filtered: bool = False
+    withheld_bytes: int = 0
     _encoded: bytes = field(default=b"", init=False, repr=False, compare=False)
 
     @staticmethod
@@ -61,6 +63,8 @@ class FetchMessage:
                 self.topic_partitions,
                 self.is_filtered,
             )
+            if self.withheld_bytes:
+                self._encoded += b"\x48" + varint(self.withheld_bytes)
         return self._encoded
 
 
@@ -87,5 +91,6 @@ def encode_response(
         _TOPIC_PARTITIONS[topic_partitions],
         _HAS_TAIL,
         _IS_FILTERED if is_filtered else b"",
+        _HAS_ALLOWANCE,
     )
     return b"".join(fields)

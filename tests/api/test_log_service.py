@@ -521,6 +521,24 @@ async def test_consume_without_follow_ends_at_the_end_of_the_log(
     assert answers[-1].next_offset == answers[-1].high_watermark == 2
 
 
+async def test_consume_sends_no_more_than_its_allowance(
+    cluster: Brokers, service: LogService, caller: Caller
+) -> None:
+    async def consume(allowance_bytes):
+        request = pb.ConsumeRequest(topic="t", max_bytes=1, allowance_bytes=allowance_bytes)
+        encoded = [each.SerializeToString() async for each in service.Consume(request, caller)]
+        responses = map(pb.FetchResponse.FromString, encoded)
+        return [(each.next_offset, len(each.batches), each.withheld_bytes) for each in responses]
+
+    await fill(cluster, (b"a",), (b"b",), (bytes(1000),))
+    first, second, third = await consume(0)
+    small, large = first[1], third[1]
+    assert await consume(small - 1) == [(0, 0, small)]
+    assert await consume(2 * small - 1) == [first]
+    assert await consume(2 * small + large - 1) == [first, second, (2, 0, large)]
+    assert await consume(2 * small + large) == [first, second, third]
+
+
 async def test_consume_of_an_empty_log_returns_an_empty_response(
     service: LogService, caller: Caller
 ) -> None:

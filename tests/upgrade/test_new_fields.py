@@ -52,6 +52,7 @@ HARMLESS = {
     "quorumlog.v1.FetchRequest.methods": _NO_NEW_CODECS,
     "quorumlog.v1.ConsumeRequest.filter": _NOT_FILTERED,
     "quorumlog.v1.ConsumeRequest.max_lag_bytes": "The client ends it when its buffer is full.",
+    "quorumlog.v1.ConsumeRequest.allowance_bytes": "The client continues with Fetch.",
     "quorumlog.v1.FetchRequest.filter": _NOT_FILTERED,
     "quorumlog.v1.ReadRequest.filter": "It is sent only to ReadFiltered.",
     "quorumlog.v1.FetchRequest.allow_follower": "A follower names the leader, which responds.",

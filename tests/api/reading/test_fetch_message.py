@@ -30,6 +30,7 @@ def test_the_encoding_equals_that_of_protobuf(
         high_watermark=high_watermark,
         topic_partitions=partitions,
         has_tail=True,
+        has_allowance=True,
         is_filtered=is_filtered,
     )
     assert message.SerializeToString() == expected.SerializeToString(deterministic=True)

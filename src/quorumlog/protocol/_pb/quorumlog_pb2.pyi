@@ -375,7 +375,7 @@ class FetchFilter(_message.Message):
     def __init__(self, since_ms: _Optional[int] = ..., before_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., contains: _Optional[bytes] = ...) -> None: ...
 
 class FetchResponse(_message.Message):
-    __slots__ = ("batches", "next_offset", "log_start_offset", "high_watermark", "topic_partitions", "has_tail", "is_filtered")
+    __slots__ = ("batches", "next_offset", "log_start_offset", "high_watermark", "topic_partitions", "has_tail", "is_filtered", "has_allowance", "withheld_bytes")
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
     LOG_START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -383,6 +383,8 @@ class FetchResponse(_message.Message):
     TOPIC_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     HAS_TAIL_FIELD_NUMBER: _ClassVar[int]
     IS_FILTERED_FIELD_NUMBER: _ClassVar[int]
+    HAS_ALLOWANCE_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_BYTES_FIELD_NUMBER: _ClassVar[int]
     batches: bytes
     next_offset: int
     log_start_offset: int
@@ -390,10 +392,12 @@ class FetchResponse(_message.Message):
     topic_partitions: int
     has_tail: bool
     is_filtered: bool
-    def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., topic_partitions: _Optional[int] = ..., has_tail: bool = ..., is_filtered: bool = ...) -> None: ...
+    has_allowance: bool
+    withheld_bytes: int
+    def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., topic_partitions: _Optional[int] = ..., has_tail: bool = ..., is_filtered: bool = ..., has_allowance: bool = ..., withheld_bytes: _Optional[int] = ...) -> None: ...
 
 class ConsumeRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "max_bytes", "follow", "topic_id", "filter", "methods", "max_lag_bytes")
+    __slots__ = ("topic", "partition", "start", "max_bytes", "follow", "topic_id", "filter", "methods", "max_lag_bytes", "allowance_bytes")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -403,6 +407,7 @@ class ConsumeRequest(_message.Message):
     FILTER_FIELD_NUMBER: _ClassVar[int]
     METHODS_FIELD_NUMBER: _ClassVar[int]
     MAX_LAG_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_BYTES_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
@@ -412,7 +417,8 @@ class ConsumeRequest(_message.Message):
     filter: FetchFilter
     methods: int
     max_lag_bytes: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., follow: bool = ..., topic_id: _Optional[int] = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., max_lag_bytes: _Optional[int] = ...) -> None: ...
+    allowance_bytes: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., follow: bool = ..., topic_id: _Optional[int] = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., max_lag_bytes: _Optional[int] = ..., allowance_bytes: _Optional[int] = ...) -> None: ...
 
 class TailRequest(_message.Message):
     __slots__ = ("id", "consume")
