@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from quorumlog.api.convert import (
     node_message,
@@ -53,6 +53,7 @@ from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import PAGE_BYTES, NodeId
 
 if TYPE_CHECKING:
@@ -60,8 +61,6 @@ if TYPE_CHECKING:
     from quorumlog.broker.admin.cluster import ClusterAdmin
     from quorumlog.broker.transactions.node import NodeTransactions
 
-_TOPICS_PER_TURN: Final = 500
-"""Other tasks run after this number of topics, because the console polls the usage of all."""
 
 AskProblems = Callable[
     [Sequence[NodeId]], Awaitable[Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]]
@@ -239,8 +238,8 @@ class AdminService:
                 response.cursor = group
                 break
             response.topics.append(message)
-            if request.usage and len(response.topics) % _TOPICS_PER_TURN == 0:
-                await asyncio.sleep(0)
+            if request.usage:  # the console polls the usage of all topics
+                await defer_if_long(Work.REQUEST)
         return response
 
     async def DeleteBefore(

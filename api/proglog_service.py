@@ -37,6 +37,7 @@ from quorumlog.log.format.records import encode_record
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import DEFAULT_TOPIC, RecordData
 
 PARTITION: Final = 0
@@ -100,7 +101,7 @@ class ProglogService:
             offset = fetch.next_offset
             if offset >= fetch.high_watermark:
                 raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
-            await asyncio.sleep(0)
+            await defer_if_long(Work.READ)
             fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
 
     async def ConsumeStream(
@@ -117,7 +118,7 @@ class ProglogService:
             for response in _responses(fetch, offset):
                 yield response
             # A long run of removed records has no response, and must not block other tasks.
-            await asyncio.sleep(0)
+            await defer_if_long(Work.READ)
             offset = max(offset, fetch.next_offset)
 
     async def GetServers(

@@ -24,14 +24,15 @@ from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import MAX_BATCH_BYTES
 
 _NEW_TOPIC_S: Final = 1.0
 """If a node does not know a topic, it waits for the metadata at most this time: another node may
 have just created the topic."""
 
-_RECORDS_PER_TURN: Final = 1000
-"""Number of records that are encoded before other tasks run. This takes about 2 ms."""
+_RECORDS_PER_STEP: Final = 100
+"""To ask the scheduler after each record would take as long as to encode it."""
 
 
 class RecordsService:
@@ -57,7 +58,7 @@ class RecordsService:
             )
         await self._wait_for_topic(request.topic)
         topic_id = self._broker.metadata.topic_id(request.topic)
-        chosen = self._partitions(request)
+        chosen = await self._partitions(request)
         drafts = await self._drafts(request, chosen)
         acks = await asyncio.gather(
             *(
@@ -68,9 +69,11 @@ class RecordsService:
         )
         next_offsets = _base_offsets(request.topic, dict(zip(drafts, acks, strict=True)))
         response = pb.AppendResponse(keeps_event_times=True)
-        for partition in chosen:
+        for at, partition in enumerate(chosen):
             response.positions.add(partition=partition, offset=next_offsets[partition])
             next_offsets[partition] += 1
+            if at % _RECORDS_PER_STEP == _RECORDS_PER_STEP - 1:
+                await defer_if_long(Work.BULK_WRITE)
         return response
 
     async def Read(self, request: pb.ReadRequest, caller: Caller) -> AsyncIterator[pb.ReadResponse]:
@@ -99,7 +102,7 @@ class RecordsService:
         metadata = self._broker.metadata
         await wait_for_metadata(metadata, lambda: metadata.has_topic(topic), _NEW_TOPIC_S)
 
-    def _partitions(self, request: pb.AppendRequest) -> Sequence[int]:
+    async def _partitions(self, request: pb.AppendRequest) -> Sequence[int]:
         """Return the partition of each record. A request that is sent again gets the same
         partitions, at any node."""
         metadata = self._broker.metadata
@@ -111,10 +114,14 @@ class RecordsService:
             without_key = (request.producer_id + request.request_number) % partitions
         else:
             without_key = next(self._requests) % partitions
-        return [
-            partition_of_key(record.key, partitions) if record.HasField("key") else without_key
-            for record in request.records
-        ]
+        chosen: list[int] = []
+        for first in range(0, len(request.records), _RECORDS_PER_STEP):
+            await defer_if_long(Work.BULK_WRITE)
+            chosen += [
+                partition_of_key(record.key, partitions) if record.HasField("key") else without_key
+                for record in request.records[first : first + _RECORDS_PER_STEP]
+            ]
+        return chosen
 
     async def _drafts(
         self, request: pb.AppendRequest, partitions: Sequence[int]
@@ -131,8 +138,8 @@ class RecordsService:
                 record.event_time_ms if record.HasField("event_time_ms") else None,
             )
             encoded.setdefault(partition, []).append(data)
-            if at % _RECORDS_PER_TURN == _RECORDS_PER_TURN - 1:
-                await asyncio.sleep(0)
+            if at % _RECORDS_PER_STEP == _RECORDS_PER_STEP - 1:
+                await defer_if_long(Work.BULK_WRITE)
         return {
             partition: replace(
                 Draft.of(b"".join(records), len(records)),

@@ -31,6 +31,7 @@ from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import Buffer
 
@@ -197,7 +198,7 @@ class SelectionStream:
                         batches=batches, next_offset=next_offset, number=self._answered
                     )
                     # Let other tasks run: the read and the send may both have finished at once.
-                    await asyncio.sleep(0)
+                    await defer_if_long(Work.READ)
                     if is_last:
                         return
 
@@ -212,7 +213,7 @@ class SelectionStream:
                     yield b"".join(parts), offset
                     parts, searches = [], 0
                 elif searches:
-                    await asyncio.sleep(0)
+                    await defer_if_long(Work.READ)
                 searches += 1
                 numbers, offset = self._selectors.batches_in(page, offset)
                 for number in numbers:

@@ -19,7 +19,7 @@ For example, the calls A and B follow a partition that ends at offset 90, and C 
 
 Readings join only at equal offsets, so no member misses a record or gets one twice.
 
-A reading has a task while it may have to wait: for a quota, the bucket, a filter, a translation, a
+A reading has a task while it may have to wait: for a quota, the disk, a filter, a translation, a
 pause or room in a call. At the end of its partition it mostly needs none of that, and becomes
 *idle*. Its task ends, and the partition tells it of each commit. One pass then reads all partitions
 that have changed in a turn of the event loop, so their responses share a message. On the stream
@@ -52,6 +52,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.runtime.scheduler import CLIENT, Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.runtime.varints import Encodings, varint
 
@@ -91,6 +92,8 @@ class Call(Protocol):
 
     subscriptions: "dict[int, Reading]"
     """The reading that serves each subscription now, by its id. The readings keep this current."""
+    client: Hashable
+    """Its connection, for the scheduler."""
     is_sending: bool
     """The call has given a message to its transport, which has not asked for the next one yet."""
 
@@ -218,6 +221,7 @@ class TailReadings:
             # Consume, which reports the error.
             with suppress(QuorumlogError):
                 first = next(iter(reading.members))
+                CLIENT.set(first.client)  # a pass starts tasks for all clients
                 if reading.place is None:  # otherwise it was idle, and its members have room
                     await first.wait_for_room()
                 if await self._read(reading, first):
@@ -275,7 +279,7 @@ class TailReadings:
                 if not members or (can_share and self._join(reading, payer)):
                     return False
                 if not is_at_end:
-                    await asyncio.sleep(0)  # the next read does not wait
+                    await defer(Work.READ)
                 elif can_share and source in self._pauses:
                     # All readings of the partition continue together, and so reach one offset.
                     await self._pauses[source].wait()
@@ -366,6 +370,8 @@ class TailReadings:
         # All who want the same result are members of this reading.
         fetch = self._broker.read_local(led, offset, max_bytes, is_shared=False)
         next_offset, end = fetch.next_offset, fetch.high_watermark
+        if next_offset == offset < end:
+            return False  # the records are many, or not in memory
         if offset < end or is_heartbeat:
             batches = fetch.data
             if not fetch.is_plain:

@@ -15,6 +15,7 @@ from quorumlog.api.reading.tail_readings import Reading, TailMessage, TailReadin
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.scheduler import CLIENT
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 
@@ -46,6 +47,7 @@ class TailStream:
         self, readings: TailReadings, duplex: Duplex[pb.TailRequest], consume: Consume
     ) -> None:
         self.consume = consume
+        self.client = CLIENT.get()
         self.subscriptions: dict[int, Reading] = {}
         self.is_sending = False
         self._readings = readings

@@ -15,6 +15,7 @@ from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.log.format.records import parse_plain
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MESSAGE_BYTES: Final = 1024 * 1024
 """Maximum size of the records of a response, unless a single one is larger. The default limit of
@@ -116,7 +117,7 @@ class TopicReader:
             for records in fetched_slices(fetch, offset, end):
                 yield _response(records, partition)
             # A long run of removed records has no response, and must not block other tasks.
-            await asyncio.sleep(0)
+            await defer_if_long(Work.READ)
             offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
             if (
                 self._wanted is not None

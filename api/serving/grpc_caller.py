@@ -41,7 +41,7 @@ class GrpcCaller(Caller):
     Create it in the task of its call. In other tasks, ``CALL_DETAILS`` may belong to another call.
     """
 
-    __slots__ = ("_details", "_method", "context")
+    __slots__ = ("_address", "_details", "_method", "context")
 
     GONE = grpc.aio.BaseError
 
@@ -49,6 +49,7 @@ class GrpcCaller(Caller):
         self.context = context
         self._method = method
         self._details = CALL_DETAILS.get()
+        self._address = ""
 
     def credentials(self, node_tokens: NodeTokens) -> Credentials:
         """If the caller has both a client's token and a certificate, the token counts."""
@@ -86,14 +87,16 @@ class GrpcCaller(Caller):
         return certificate_of(self.context)
 
     def address(self) -> str:
-        return str(self.context.peer())
+        if not self._address:
+            self._address = str(self.context.peer())
+        return self._address
 
     def connection(self, principal: str, node_tokens: NodeTokens) -> str:
         """Return the ``HOST:PORT`` under which the client's connection is counted, or ``""`` if a
         node has forwarded the call."""
         if self.is_forwarded(principal, node_tokens):
             return ""
-        return _host_and_port(self.context.peer())
+        return _host_and_port(self.address())
 
     def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
         """Whether a node makes the call, so that its response does not count against a read quota.

@@ -26,6 +26,7 @@ from quorumlog.net.rpc_status import status_of
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
+from quorumlog.runtime.scheduler import CLIENT
 
 _FIRST_REQUEST_S: Final = 0.5
 """How long the refusal of a stream waits for the caller's first message."""
@@ -67,7 +68,7 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
 
     async def unary(encoded: bytes, context: Any) -> Any:
         try:
-            return await method.unary(encoded, GrpcCaller(context, path))
+            return await method.unary(encoded, _begin_call(context, path))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -77,7 +78,7 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
             return encoded
 
         try:
-            await method.stream(receive, context.write, GrpcCaller(context, path))
+            await method.stream(receive, context.write, _begin_call(context, path))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -100,10 +101,17 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     await context.abort(*status_of(error, localized))
 
 
+def _begin_call(context: Any, path: str) -> GrpcCaller:
+    """Return the caller, for whose connection the task of the call works from now on."""
+    caller = GrpcCaller(context, path)
+    CLIENT.set(caller.address())
+    return caller
+
+
 async def _serve_duplex(method: Method, context: Any, listener: StreamListener) -> None:
     """Serve a call with streams in both directions. If the caller asks for it in its metadata,
     offer to continue on plain TCP, which is faster (``net/tcp_streams/``)."""
-    caller = GrpcCaller(context, method.path)
+    caller = _begin_call(context, method.path)
     is_admitted = False
 
     # The method calls this only after it has admitted the caller.

@@ -33,13 +33,13 @@ async def fetch(wire, offset, max_bytes=MAX_BYTES):
 @asynccontextmanager
 async def replaying(monkeypatch, nodes="a"):
     """Yields the brokers, a connection that has read two records, and the offsets of all reads."""
-    reads, read_local = [], Broker.read_local
+    reads, broker_fetch = [], Broker.fetch
 
-    def noting(self, led, offset, max_bytes, *more):
-        reads.extend([offset] if max_bytes else [])
-        return read_local(self, led, offset, max_bytes, *more)
+    def noting(self, topic, partition, offset, *more, **options):
+        reads.append(offset)
+        return broker_fetch(self, topic, partition, offset, *more, **options)
 
-    monkeypatch.setattr(Broker, "read_local", noting)
+    monkeypatch.setattr(Broker, "fetch", noting)
     async with Brokers(nodes) as brokers, session_of(brokers) as wire:
         await fill(brokers, wire, b"a")
         assert (await fetch(wire, 0), reads) == ([(0, b"a")], [0])

@@ -9,7 +9,6 @@ from sim.history import Violation
 from sim.process import PROCESS
 
 _EXEMPT = (
-    "quorumlog.broker.broker.Broker._read",
     # Key indexes and tables.
     "quorumlog.broker.partition.key",
     "quorumlog.tables.",

@@ -97,7 +97,8 @@ class HookedCluster:
         self.loop.complete(brokers.start())
         for broker in (node.broker for node in brokers.nodes.values()):
             broker.produce = partial(self._produce, broker, broker.produce)
-            broker._read = partial(self._read, broker._read)
+            broker._read_near_end = partial(self._read, broker._read_near_end)
+            broker._replay = partial(self._replay, broker._replay)
         self.metadata = self.node(self.addresses[0]).controller.metadata
         self.elect_in(METADATA_GROUP, self.addresses[0])
         self._until(lambda: len(self.metadata.nodes()) == len(self.nodes))
@@ -168,8 +169,14 @@ class HookedCluster:
         raise error
 
     def _read(self, read, replica, offset, *limits):
-        fetch, partition = read(replica, offset, *limits), self._partitions.get(replica.group)
-        return partition.rewritten(fetch, offset) if partition else fetch
+        return self._rewritten(read(replica, offset, *limits), replica, offset)
+
+    async def _replay(self, replay, replica, offset, *limits):
+        return self._rewritten(await replay(replica, offset, *limits), replica, offset)
+
+    def _rewritten(self, fetch, replica, offset):
+        partition = self._partitions.get(replica.group)
+        return partition.rewritten(fetch, offset) if fetch and partition else fetch
 
     # -- topics --------------------------------------------------------------------------------
 

@@ -698,15 +698,27 @@ class Broker:
         return fetch
 
     def _read_near_end(
-        self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
+        self,
+        replica: Replica,
+        offset: int,
+        max_bytes: int,
+        start: int,
+        end: int,
+        is_shared: bool = True,
     ) -> Fetch | None:
         """Serve a consumer that keeps up, before all work that can wait. None: it is behind."""
+        # A commit wakes all consumers at the end of the log in the same turn.
+        key = (replica, offset, max_bytes, start, end)
+        if is_shared and (fetch := self._fetches.get(key)) is not None:
+            return fetch
         if not replica.log.is_near_end(offset):
             return None
         try:
-            return cached(partial(self._read, replica, offset, max_bytes, start, end))
+            data, next_offset, is_plain = cached(partial(replica.log.fetch, offset, max_bytes, end))
         except WouldBlock:
             return None  # a flush in a thread has just dropped the batches from memory
+        fetch = Fetch(data, next_offset, start, end, False, is_plain)
+        return self._fetches.put(key, fetch) if is_shared else fetch
 
     async def _replay(
         self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
@@ -772,8 +784,8 @@ class Broker:
         *,
         is_shared: bool = True,
     ) -> Fetch:
-        """As :meth:`fetch`, but it never waits and translates no batch. It returns no data instead
-        of reading the bucket. ``led`` must be from this turn of the event loop.
+        """As :meth:`fetch`, but it never waits and translates no batch. It serves only readers
+        near the end, and leaves others at their offset. ``led`` must be from this loop iteration.
 
         ``is_shared``: other callers may want the same result in this turn.
         """
@@ -786,9 +798,11 @@ class Broker:
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end)
         try:
-            fetch = self._read(replica, offset, max_bytes, start, end, is_shared)
+            fetch = self._read_near_end(replica, offset, max_bytes, start, end, is_shared)
         except Corrupt as error:
             self._raise_damaged(replica, error)
+        if fetch is None:
+            return Fetch(b"", offset, start, end)
         if aborted is not None:
             fetch = self._without_aborted(fetch, offset, aborted)
         machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
@@ -872,23 +886,6 @@ class Broker:
         """Raise InvalidArgument unless this node has object storage."""
         if not self._controller.has_bucket:
             raise InvalidArgument(f"local retention needs a bucket, but {NOT_CONFIGURED}")
-
-    def _read(
-        self,
-        replica: Replica,
-        offset: int,
-        max_bytes: int,
-        start: int,
-        end: int,
-        is_shared: bool = True,
-    ) -> Fetch:
-        # A commit wakes all consumers at the end of the log in the same turn.
-        key = (replica, offset, max_bytes, start, end)
-        if is_shared and (fetch := self._fetches.get(key)) is not None:
-            return fetch
-        data, next_offset, is_plain = replica.log.fetch(offset, max_bytes, end)
-        fetch = Fetch(data, next_offset, start, end, False, is_plain)
-        return self._fetches.put(key, fetch) if is_shared else fetch
 
     def select(
         self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId

@@ -115,15 +115,15 @@ class KafkaNode:
         self.groups = Coordinator(self.broker, lambda: self.clients(own, CALL_TIMEOUT_S))
         self.topic_rules = TopicRules(self.broker)
 
-    async def in_steps(self, work: "Generator[None, None, T]") -> T:
-        """Return the result of ``work``, and let heartbeats run where it yields."""
+    async def in_steps(self, steps: "Generator[None, None, T]", work: Work) -> T:
+        """Return the result of ``steps``, and let urgent work run where it yields."""
         while True:
             try:
-                next(work)
+                next(steps)
             except StopIteration as end:
                 result: T = end.value
                 return result
-            await defer_if_long(Work.REQUEST)
+            await defer_if_long(work)
 
 
 @dataclass(frozen=True, slots=True)

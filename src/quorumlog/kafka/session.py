@@ -48,7 +48,7 @@ from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import CLIENT, Work, defer_if_long
 from quorumlog.types import Buffer
 
 MAX_REQUEST_BYTES: Final = 32 * 1024 * 1024
@@ -117,6 +117,7 @@ class Session:
             EOFError, OSError, TimeoutError: from the connection.
             QuorumlogError: no response can carry it.
         """
+        CLIENT.set(id(self))
         closing = self._closing
         stop_observing = self._node.gate.on_change(self._check_login)
         try:

@@ -32,6 +32,7 @@ from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import read_only_refusal
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.scheduler import CLIENT
 
 _log = get_logger(__name__)
 
@@ -142,6 +143,7 @@ class Session(Link):
 
     async def _serve(self, call: int, payload: bytes) -> None:
         """Run one call, and send its response or its error."""
+        CLIENT.set(id(self))
         # The first frame has the path of the method, a zero byte, and the request of a unary call.
         name, _, request = payload.partition(b"\0")
         path = name[:_MAX_PATH_BYTES].decode(errors="replace")

@@ -12,6 +12,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.requests import produce
+from support.steps import let_steps_take
 
 
 @pytest.mark.parametrize("leader", ["a", "b"])
@@ -36,6 +37,7 @@ async def test_a_scan_without_matches_responds_after_each_step(cluster, caller, 
     monkeypatch.setattr(scans, "MAX_QUEUED_S", 0)
     async with cluster.broker._scans._turn:  # other scans keep the node busy
         assert (await anext(responses)).next_offset == 0
+    let_steps_take(1.0)
     turns, steps = [], []
     async for each in responses:
         steps.append((each.next_offset, len(each.batches), len(turns)))

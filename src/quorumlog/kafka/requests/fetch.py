@@ -8,11 +8,12 @@ With ``read_committed``, the records end at the stable offset, and the node leav
 out. So a response lists no aborted transactions. With ``read_uncommitted``, it has all records.
 
 A request makes passes over the due partitions until it has enough bytes, or its time is over. A
-pass never waits. What may take long, a read of the bucket or the confirmation of a leader, runs in
-a task, and a later pass takes its result. The tasks end with the request, but their work is not
-lost: a download continues into the cache of the node, and a confirmation renews the leader's lease.
-So the next request gets further. During a replay, the node also prepares the
-next batches between two requests (``read_ahead.py``).
+pass waits only for the local disk, from which it reads several partitions at a time. What may take
+long, a read of the bucket or the confirmation of a leader, runs in a task, and a later pass takes
+its result. The tasks end with the request, but their work is not lost: a download continues into
+the cache of the node, and a confirmation renews the leader's lease. So the next request gets
+further. During a replay, the node also prepares the next batches between two requests
+(``read_ahead.py``).
 
 A *hole* is a run of offsets whose records are compacted or aborted. If a partition ends in one, a
 consumer would never reach its end. So newer clients get a *marker* at the last offset, which moves
@@ -22,9 +23,11 @@ they are told that the partition ends before the hole.
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Awaitable, Coroutine, Hashable, Iterable
+from contextlib import suppress
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NoReturn
 
@@ -45,12 +48,17 @@ from quorumlog.kafka.wire.messages.fetch import (
 )
 from quorumlog.kafka.wire.primitives import Writer
 from quorumlog.permissions.rules import READ
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import Work, defer_if_long, scheduler_of_loop
 from quorumlog.types import Buffer
 
 _MAX_DOWNLOADS: Final = 8
 _MAX_DOWNLOAD_BYTES: Final = 1024 * 1024
 """A request has this number of reads of the bucket at a time, each of about this size."""
+_DOWNLOAD_STEPS: Final = 2
+"""``Broker.fetch`` defers before and after it reads the bucket."""
+
+_EARLY_READ_BYTES: Final = 1024 * 1024
+"""An early read of a partition counts at least this much, because it returns whole batches."""
 
 _SLOW_WAIT_S: Final = 0.5
 """A request that has no records yet waits at least this long for slow partitions, as in Kafka.
@@ -230,6 +238,10 @@ class _Passes:
         self._skips_markers = holes.skips_markers(call.version)
         self._size_bytes = 0
         self._downloads: set[asyncio.Task[Fetch]] = set()
+        self._upcoming: deque[Followed] = deque()
+        """The partitions that the present pass has not reached yet."""
+        self._early_reads: dict[Hashable, asyncio.Task[Fetch]] = {}
+        """Reads of the disk for these, by their replica, offset and size."""
 
     async def run(self) -> None:
         now = asyncio.get_running_loop().time
@@ -244,7 +256,11 @@ class _Passes:
                 if pause_s >= _SHORTEST_WAIT_S:
                     await asyncio.sleep(pause_s)
                     continue
-                await self._pass(session.take_due())
+                try:
+                    await self._pass(session.take_due())
+                finally:
+                    while self._early_reads:
+                        _abandon(self._early_reads.popitem()[1])
             remaining_s = began_s + self._longest_wait_s() - now()
             if remaining_s <= 0 or closing.has_begun:
                 break
@@ -269,7 +285,10 @@ class _Passes:
 
     async def _pass(self, due: list[Followed]) -> None:
         call = self._call
-        for followed in due:
+        upcoming = self._upcoming
+        upcoming.extend(due)
+        while upcoming:
+            followed = upcoming.popleft()
             read = self._reads.get(followed)
             if read is None:
                 read = self._reads[followed] = _Read(followed)
@@ -352,7 +371,8 @@ class _Passes:
                 max_bytes,
                 log_start=fetched.log_start_offset,
                 takes_zstd=takes_zstd,
-            )
+            ),
+            Work.READ,
         )
 
     def _add(self, read: _Read, parts: list[Buffer], end: int, room_bytes: int) -> None:
@@ -413,11 +433,11 @@ class _Passes:
             read.followed.unwatch()
             return await self._start(read, self._confirm_out_of_range(read))
         read.watch(led, fetched.log_start_offset, fetched.high_watermark)
-        # A local read that makes no progress before the end means that only the bucket has the
-        # offset.
-        is_uploaded = fetched.next_offset == read.offset < fetched.high_watermark
-        if not is_uploaded or not max_bytes:
+        is_behind = fetched.next_offset == read.offset < fetched.high_watermark
+        if not is_behind or not max_bytes:
             return fetched
+        if read.offset >= led.replica.log.start_offset:
+            return await self._read_disk(read, led, max_bytes)
         if len(self._downloads) >= _MAX_DOWNLOADS:
             return None
         download = self._download(read, min(max_bytes, _MAX_DOWNLOAD_BYTES))
@@ -438,6 +458,48 @@ class _Passes:
         topic.takes_zstd = outgoing.takes_zstd(call.version, metadata, name)
         topic.name, topic.found_at = name, found_at
         return name
+
+    # -- the local disk ------------------------------------------------------------------------
+
+    async def _read_disk(self, read: _Read, led: LedPartition, max_bytes: int) -> Fetch | None:
+        early = self._early_reads.pop((led.replica, read.offset, max_bytes), None)
+        if not self._session.read_ahead:
+            self._begin_early_reads(self._max_bytes - self._size_bytes - max_bytes)
+        try:
+            fetched = await (
+                early or self._stored(read.topic, read.partition, read.offset, max_bytes)
+            )
+        except OffsetOutOfRange:
+            return await self._start(read, self._confirm_out_of_range(read))
+        if self._broker.led(read.topic, read.partition).replica is not led.replica:
+            raise NotLeader("this node's replica of the partition has changed")
+        # This repeats all checks after the wait, and sets the range of the log.
+        return None if await self._fetch(read, 0) is None else fetched
+
+    def _begin_early_reads(self, room_bytes: int) -> None:
+        """Read the next partitions that fit into ``room_bytes``, so that their waits overlap. Each
+        gets its checks and its errors when the pass reaches it."""
+        for followed in islice(self._upcoming, max(room_bytes // _EARLY_READ_BYTES, 0)):
+            topic, asked = followed.topic.name, followed.asked
+            offset, max_bytes = asked.fetch_offset, asked.partition_max_bytes
+            room_bytes -= max(max_bytes, _EARLY_READ_BYTES)
+            # A topic has its name here once the caller was allowed to read it.
+            if room_bytes < 0 or max_bytes <= 0 or not topic or followed in self._reads:
+                continue
+            with suppress(QuorumlogError):
+                replica = self._broker.led(topic, asked.partition).replica
+                key = (replica, offset, max_bytes)
+                is_on_disk = offset >= replica.log.start_offset and not replica.log.is_near_end(
+                    offset
+                )
+                if is_on_disk and key not in self._early_reads:
+                    reading = self._stored(topic, asked.partition, offset, max_bytes)
+                    self._early_reads[key] = asyncio.create_task(reading)
+
+    async def _stored(self, topic: str, partition: int, offset: int, max_bytes: int) -> Fetch:
+        return await self._broker.fetch(
+            topic, partition, offset, max_bytes, 0, isolation=self._isolation
+        )
 
     # -- reading ahead -------------------------------------------------------------------------
 
@@ -460,10 +522,10 @@ class _Passes:
         return read.followed, read.offset, self._conditions()
 
     async def _prepare(self, read: _Read, max_bytes: int) -> read_ahead.Batches:
-        await defer_if_long(Work.READ)
         try:
-            led = self._broker.led(read.topic, read.partition)
-            fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)
+            if read.offset < self._broker.local_start(read.topic, read.partition):
+                return [], read.offset  # the next request would wait for the bucket
+            fetched = await self._stored(read.topic, read.partition, read.offset, max_bytes)
             if len(fetched.data) <= max_bytes:
                 takes_zstd = outgoing.takes_zstd(self._call.version, self._metadata, read.topic)
                 parts, end = await self._translate(read, fetched, max_bytes, takes_zstd)
@@ -500,8 +562,13 @@ class _Passes:
         read.task.add_done_callback(lambda _: self._session.wake())
         if is_download:
             self._downloads.add(read.task)
-        # With cached blocks, or with a valid lease, the task ends in its first step.
+        # With a valid lease, the task ends at once.
         await asyncio.sleep(0)
+        # With cached blocks it only waits for the scheduler, which runs a client's steps in order.
+        # Without this wait, partitions that always have records would end each request before it.
+        for _ in range(_DOWNLOAD_STEPS if is_download else 0):
+            if not read.task.done():
+                await scheduler_of_loop().wait(Work.READ)
         return self._take_result(read)
 
     def _take_result(self, read: _Read) -> Fetch | None:
@@ -514,9 +581,7 @@ class _Passes:
 
     async def _download(self, read: _Read, max_bytes: int) -> Fetch:
         try:
-            return await self._broker.fetch(
-                read.topic, read.partition, read.offset, max_bytes, 0, isolation=self._isolation
-            )
+            return await self._stored(read.topic, read.partition, read.offset, max_bytes)
         except OffsetOutOfRange:
             await self._confirm_out_of_range(read)
 

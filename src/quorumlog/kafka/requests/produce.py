@@ -124,7 +124,8 @@ class _Produce(Later):
             call.check((WRITE, STORED, topic))
             if len(topic) > MAX_NAME_CHARACTERS:  # the connection would remember it after a refusal
                 raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
-            draft = await node.in_steps(incoming.draft_of(records, node.limits, form, rules))
+            steps = incoming.draft_of(records, node.limits, form, rules)
+            draft = await node.in_steps(steps, Work.BULK_WRITE)
             if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
                 call.check(*denials.of_batches(topic, [draft], call.checked.allows))
             confirm = self._confirm() if draft.flags else None

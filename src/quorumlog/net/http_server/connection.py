@@ -32,7 +32,7 @@ from quorumlog.net.http_server.messages import (
     text_response,
 )
 from quorumlog.net.silence import SilenceWatch
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import CLIENT, Work, defer_if_long
 
 _PART_BYTES: Final = 64 * 1024
 _LINGER_S: Final = 1.0
@@ -109,6 +109,7 @@ class Connection:
 
     async def run(self, context: ssl.SSLContext | None) -> None:
         """Serve until the connection ends or exceeds a limit. Closes the socket in any case."""
+        CLIENT.set(id(self))
         protocol = _Protocol(self._reader, self._caller_ended)
         try:
             transport, _ = await self._loop.connect_accepted_socket(
@@ -353,6 +354,8 @@ class Connection:
         self._memory.add(self, len(data))
         async with self._waiting_for_caller():
             for at in range(0, len(data) or 1, _PART_BYTES):
+                if at:
+                    await defer_if_long(Work.READ)
                 if data:  # an empty chunk would end a stream
                     events.append(h11.Data(data[at : at + _PART_BYTES]))
                 if is_last and at + _PART_BYTES >= len(data):

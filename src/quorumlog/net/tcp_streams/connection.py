@@ -109,6 +109,7 @@ class TcpConnection(asyncio.Protocol):
         self._received_in_a_row += 1
         if self._received_in_a_row > _MESSAGES_PER_TURN:
             self._received_in_a_row = 0
+            # Not deferred: the messages may be those of Raft, or small writes.
             await asyncio.sleep(0)
         while not self._unread:
             if self.is_closed:

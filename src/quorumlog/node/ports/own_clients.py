@@ -23,6 +23,7 @@ from quorumlog.client.transport import Connection, Connector, MessageT, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.net.local_calls import decode_error, encode_error
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.scheduler import CLIENT
 
 _log = get_logger(__name__)
 
@@ -116,7 +117,9 @@ class OwnConnection:
 
     def _start(self, serving: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         # The services must not see the context of the client, such as its span.
-        task = asyncio.create_task(serving, context=Context())
+        context = Context()
+        context.run(CLIENT.set, CLIENT.get())
+        task = asyncio.create_task(serving, context=context)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         if self._is_closed:
