@@ -213,7 +213,7 @@ if TYPE_CHECKING:
     from quorumlog.replicated.replicated import Replicated
     from quorumlog.types import KeyState
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 sys.meta_path.insert(0, MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.

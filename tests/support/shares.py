@@ -17,7 +17,7 @@ import pytest
 
 from support import changes
 
-IN_EVERY_SHARE: Final = re.compile(r"tests/kafka/(?!.*takes_turns)|tests/upgrade/.*0[._]4")
+IN_EVERY_SHARE: Final = re.compile(r"tests/kafka/(?!.*takes_turns)|tests/upgrade/.*0[._]5")
 """These tests do not take turns: the Kafka port, and upgrades from the last release. A very long
 test of the port has ``takes_turns`` in its id."""
 

@@ -1,10 +1,12 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release 8c5be8b2
-    PYTHONPATH=$PWD/../release/src:$PWD/../release:tests \\
-        python -P -m upgrade.make_data tests/upgrade/data-0.4.tar.xz
+    git worktree add ../release b1263493
+    cp tests/upgrade/*.py ../release/tests/upgrade
+    PYTHONPATH=$PWD/../release/src:$PWD/../release:$PWD/../release/tests \\
+        python -P -m upgrade.make_data tests/upgrade/data-0.5.tar.xz
 
-With ``-P``, the examples are those of the release too. The present ones need the present package.
+So the examples and ``tests/support`` are those of the release too, because the present ones need
+the present package.
 
 The tests ``test_released_*.py`` open the archive with the present code.
 Existing archives are never written again. A new release gets another one.
@@ -119,6 +121,10 @@ async def main(target: Path) -> None:
             from upgrade.make_kafka import write_kafka
 
             await asyncio.to_thread(write_kafka, root / "kafka")
+        if not quorumlog.__version__.startswith(("0.1.", "0.2.", "0.3.", "0.4.")):
+            from upgrade.make_recovery import write_recovery
+
+            await asyncio.to_thread(write_recovery, root / "recovery")
         archive(root, target)
 
 

@@ -5,7 +5,18 @@ from contextlib import contextmanager
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog import Client, NodeConfig
+from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.system import SystemClock, SystemDisk
+
+
+def set_clock_to_day_after(data, monkeypatch):
+    """Nodes in this process then run one day after ``data`` was written."""
+    states = [read_snapshot(SystemDisk(), str(path)) for path in data.rglob("*.state")]
+    written_ms = max(state.timestamp_ms for state in states)
+    now_ms = SystemClock().wall_ms
+    shift_ms = written_ms + 86_400_000 - now_ms()
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda _: now_ms() + shift_ms)
 
 
 def values(client, topic):

@@ -13,11 +13,13 @@ RELEASE_0_1: Final = "c6cea4ed"
 RELEASE_0_2: Final = "7de5bd52"
 RELEASE_0_3: Final = "a40b4d6c"
 RELEASE_0_4: Final = "8c5be8b2"
+RELEASE_0_5: Final = "b1263493"
 RELEASES: Final = {
     (0, 1): RELEASE_0_1,
     (0, 2): RELEASE_0_2,
     (0, 3): RELEASE_0_3,
     (0, 4): RELEASE_0_4,
+    (0, 5): RELEASE_0_5,
 }
 
 DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
@@ -28,6 +30,11 @@ REFUSALS: Final = {(0, 2): "format 2", (0, 3): "run release 0.4 or later"}
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
+
+
+def level_of(release: str) -> str:
+    """The feature level of a new cluster of ``release``. Not every release has its own."""
+    return {"0.5": "0.4"}.get(release, release)
 
 
 def extract_data(release: str, target: Path) -> None:

@@ -1,6 +1,6 @@
 """Lists the public API: Python names and arguments, commands, gRPC calls and HTTP routes.
 
-PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.4.json
+PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.5.json
 
 It runs with every release, so it leaves out what a release does not have. The file also gets the
 parts of ``served_surface.py``.

@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from copy import copy
-from datetime import timedelta
 
 import pytest
 
@@ -15,13 +14,13 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE, PACKED
 from support.command_line import succeed
-from support.kafka_groups import delete, delete_offset, find
+from support.kafka_groups import delete, delete_offset
 from support.kafka_security import log_in, set_natively
-from support.kafka_transactions import TRANSACTION_KEY, WireProducer
-from support.kafka_wire import connected, schema
+from support.kafka_wire import connected
 from support.permissions import token_settings, turn_on
 from support.waiting import until
 from upgrade.release import RELEASE_0_4, environment_of
+from upgrade.transactional_producer import Producer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -40,25 +39,6 @@ async def old_node(directory, listen, kafka, **variables):
     finally:
         await asyncio.to_thread(node.terminate)
     assert "Traceback" not in node.output.read_text()
-
-
-class Producer(WireProducer):
-    """At the only node, whose Kafka port has the address ``cluster``."""
-
-    async def call(self, request, *_):
-        async with connected(self.cluster) as wire:
-            return await wire.call(request)
-
-    async def init(self):
-        request = schema("init_producer_id", 4).InitProducerIdRequest(
-            transactional_id=self.name, transaction_timeout=timedelta(minutes=10)
-        )
-        async with connected(self.cluster) as wire, asyncio.timeout(60):
-            while (await find(wire, self.name, TRANSACTION_KEY)).error_code or self._take_epoch(
-                await wire.call(request)
-            ):
-                await asyncio.sleep(0.1)
-        return self
 
 
 async def test_release_0_4_takes_packed_ids_for_expired_and_its_changes_win(tmp_path, monkeypatch):

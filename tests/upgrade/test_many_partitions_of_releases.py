@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from upgrade.release import RELEASE_0_1, RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_3, RELEASE_0_5, environment_of
 from upgrade.test_older_nodes import running
 
 pytestmark = pytest.mark.slow
@@ -26,14 +26,36 @@ with Client(sys.argv[1]) as client:
             records = [next(consumer) for _ in range(PARTITIONS)]
             found = sorted((each.partition, each.offset, each.value) for each in records)
             assert found == [(each, offset, b"%d" % each) for each in range(PARTITIONS)], found
+
+    # The backlog of each partition needs several responses.
+    backlog = [bytes([number]) * 100_000 for number in range(25)]
+    with client.producer("t") as producer:
+        for partition in range(PARTITIONS):
+            producer.send_many(backlog, partition=partition)
+    groups = [{"group": "g"}] if sys.argv[2] == "True" else []
+    for options in ({"follow": False}, {"prefetch_bytes": 2**20}, *groups):
+        found = [[] for _ in range(PARTITIONS)]
+        with client.consumer("t", start="earliest", **options) as consumer:
+            for _ in range(PARTITIONS * (3 + len(backlog))):
+                record = next(consumer)
+                found[record.partition].append(record.value)
+        assert found == [[b"%d" % each] * 3 + backlog for each in range(PARTITIONS)], options
 """
 
 
 @pytest.mark.parametrize(
-    ("client", "node"), [(None, RELEASE_0_1), (None, RELEASE_0_3), (RELEASE_0_3, None)]
+    ("client", "node"),
+    [
+        pytest.param(None, RELEASE_0_1, id="node-0.1"),
+        pytest.param(None, RELEASE_0_3, id="node-0.3"),
+        pytest.param(None, RELEASE_0_5, id="node-0.5"),
+        pytest.param(RELEASE_0_3, None, id="client-0.3"),
+        pytest.param(RELEASE_0_5, None, id="client-0.5"),
+    ],
 )
-def test_a_client_produces_and_follows_more_partitions_than_it_has_streams(tmp_path, client, node):
+def test_a_client_produces_follows_and_replays_many_partitions(tmp_path, client, node):
     with running(tmp_path, node) as process:
-        command = [sys.executable, "-c", _PROGRAM, process.listen]
+        has_groups = node != RELEASE_0_1
+        command = [sys.executable, "-c", _PROGRAM, process.listen, str(has_groups)]
         environment = {**os.environ, **environment_of(client)}
         subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=100)

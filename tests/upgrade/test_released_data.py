@@ -18,7 +18,13 @@ from upgrade.make_data import Ledger
 from upgrade.release import extract_data
 
 
-@pytest.fixture(params=["0.1", "0.2", "0.3", "0.4"])
+@pytest.fixture(
+    params=[
+        "0.1",
+        *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3", "0.4")),
+        "0.5",
+    ]
+)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     extract_data(request.param, tmp_path)
     return tmp_path

@@ -1,6 +1,6 @@
 """This release opens the journal, Kafka batches, transactions and all else that release 0.4 added.
 
-``make_kafka.py`` has written them with the code of that release.
+``make_kafka.py`` has written them with the code of that release, and of each later one.
 """
 
 import gzip
@@ -35,9 +35,14 @@ from upgrade.release import extract_data
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=["0.4"])
-def data(request, tmp_path):
-    extract_data(request.param, tmp_path)
+@pytest.fixture(params=[pytest.param("0.4", marks=pytest.mark.slow), "0.5"])
+def release(request):
+    return request.param
+
+
+@pytest.fixture
+def data(release, tmp_path):
+    extract_data(release, tmp_path)
     return tmp_path / "kafka"
 
 
@@ -50,12 +55,18 @@ def bodies_of(batches, kind):
     return [bytes(each.body) for each in batches if each.header.kind == kind]
 
 
-def test_the_archive_has_each_format_version_that_the_release_added(data):
+def test_the_archive_has_each_format_version_that_the_release_added(data, release):
     node = data / "node"
     states = [bytes(read_snapshot(SystemDisk(), str(path)).state) for path in node.rglob("*.state")]
     assert b"QLN\x05" in {state[:4] for state in states}
     metadata = b"".join(state for state in states if state.startswith(b"{"))
-    for text in ("0.4.0", "kafka_settings", "expire_groups_after_s", "verifiers", "decoy_key"):
+    for text in (
+        f"{release}.0",
+        "kafka_settings",
+        "expire_groups_after_s",
+        "verifiers",
+        "decoy_key",
+    ):
         assert f'"{text}"'.encode() in metadata
 
     batches = batches_in(*node.glob("groups/[0-9]*"))
@@ -92,6 +103,7 @@ def test_the_killed_node_has_records_only_in_its_journal(data):
 
 
 def test_follow_reads_the_journal_of_the_killed_node_without_a_commit_file(data):
+    (data / "killed/groups.committed").unlink(missing_ok=True)
     found = []
     for replica in (data / "killed/groups").glob("[1-9]*"):
         with quorumlog.follow(replica) as log:

@@ -14,9 +14,9 @@ from quorumlog import JSON, Client, PermissionDenied, RecordData
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.outbox import Relay
 from quorumlog.projections import ProjectionRunner
-from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from upgrade.make_layers import OUTBOX, PAID, TYPES, Registered, Shipped, payments
-from upgrade.opening import running_node, values
+from upgrade.opening import running_node, set_clock_to_day_after, values
 from upgrade.release import extract_data
 
 
@@ -24,7 +24,8 @@ from upgrade.release import extract_data
     params=[
         pytest.param("0.2", marks=pytest.mark.slow),
         pytest.param("0.3", marks=pytest.mark.slow),
-        "0.4",
+        pytest.param("0.4", marks=pytest.mark.slow),
+        "0.5",
     ]
 )
 def data(request, tmp_path):
@@ -35,11 +36,7 @@ def data(request, tmp_path):
 @pytest.fixture
 def day_after_writing(data, monkeypatch):
     """Set the clock of the node, because the tokens in the archive expire after 90 days."""
-    states = [read_snapshot(SystemDisk(), str(path)) for path in data.rglob("*.state")]
-    written_ms = max(state.timestamp_ms for state in states)
-    now_ms = SystemClock().wall_ms
-    shift_ms = written_ms + 86_400_000 - now_ms()
-    monkeypatch.setattr(SystemClock, "wall_ms", lambda _: now_ms() + shift_ms)
+    set_clock_to_day_after(data, monkeypatch)
 
 
 def check_events(store):

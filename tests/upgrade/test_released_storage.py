@@ -19,18 +19,25 @@ import quorumlog
 from quorumlog import Client, UnsafeChange
 from quorumlog.cli.main import run
 from quorumlog.log.state_snapshot import read_snapshot
+from quorumlog.protocol.releases import release_of
 from quorumlog.runtime.system import SystemDisk
 from support.waiting import wait_for
 from upgrade.make_layers import TYPES
 from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send
 from upgrade.opening import client_of, running_node, values
-from upgrade.release import RELEASE_0_3, RELEASE_0_4, environment_of, extract_data
+from upgrade.release import RELEASES, environment_of, extract_data, level_of
 
 _PYTHON_OF_THE_ARCHIVE = "cpython-311"
 """Another version of Python drops the snapshots of aggregates, and folds the events."""
 
 
-@pytest.fixture(params=[pytest.param("0.3", marks=pytest.mark.slow), "0.4"])
+@pytest.fixture(
+    params=[
+        pytest.param("0.3", marks=pytest.mark.slow),
+        pytest.param("0.4", marks=pytest.mark.slow),
+        "0.5",
+    ]
+)
 def release(request):
     return request.param
 
@@ -95,7 +102,9 @@ def test_a_node(data, release, directory, capsys):
     if is_restored:
         assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
-        assert client.cluster_status().feature_level == ("0.4" if is_restored else release)
+        assert client.cluster_status().feature_level == (
+            "0.4" if is_restored else level_of(release)
+        )
         check_metadata(client)
         check_uploaded(client)
         server = client.cluster_status().nodes[0].address
@@ -116,7 +125,7 @@ def test_a_node(data, release, directory, capsys):
 def test_a_restore_that_is_not_told_the_bucket_depends_on_it(data, release, kind, capsys):
     (folder,) = (each.name for each in (data / "bucket").iterdir())
     if kind == "node":
-        old = environment_of({"0.3": RELEASE_0_3, "0.4": RELEASE_0_4}[release])
+        old = environment_of(RELEASES[release_of(release)])
         program = "import sys, quorumlog; quorumlog.back_up_node(*sys.argv[1:])"
         arguments = [sys.executable, "-c", program, data / "node", data / "copy"]
         subprocess.run(arguments, env=os.environ | old, check=True, cwd=data)
@@ -204,7 +213,7 @@ def test_a_shared_directory(data, release):
     with quorumlog.connect(f"file:{data}/shared") as client:
         send(client, "orders", b"more")
         assert values(client, "orders") == [*ORDERS, b"more"]
-        assert client.cluster_status().feature_level == release
+        assert client.cluster_status().feature_level == level_of(release)
 
 
 @pytest.mark.slow

@@ -22,10 +22,21 @@ from quorumlog.broker.metadata.levels import (
 )
 from quorumlog.broker.metadata.state import MetadataState
 from upgrade import stored_formats
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASES, source_of
+from upgrade.release import (
+    DOWNGRADES,
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASES,
+    source_of,
+)
+
+IGNORED_BY_RELEASE_0_5: set[str] = set()
+"""Release 0.4 has the same level, so it must ignore these too. Anything else that is new needs a
+feature level 0.6, which does not exist yet."""
 
 IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
-"""Anything else that is new needs a feature level 0.5, which does not exist yet."""
 
 NEEDS_LEVEL_0_4 = {"command QLS 5", "catalog QLG 1", "codec PACKED", "codec KAFKA", "codec BOUNDED"}
 NEEDS_LEVEL_0_4 |= {"flag 2", "command QLE 1", "command QLS 6", "state QLN 5"}  # transactions
@@ -73,12 +84,15 @@ def names_of(commit):
 
 
 def test_everything_that_an_earlier_release_does_not_know_is_listed():
-    of_0_2, of_0_3, of_0_4 = map(names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4))
+    of_0_2, of_0_3, of_0_4, of_0_5 = map(
+        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+    )
     present = set(stored_formats.names())
-    assert of_0_2 <= of_0_3 <= of_0_4 <= present
+    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= present
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
     assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
-    assert present - of_0_4 == IGNORED_BY_RELEASE_0_4
+    assert of_0_5 - of_0_4 == IGNORED_BY_RELEASE_0_4
+    assert present - of_0_5 == IGNORED_BY_RELEASE_0_5
 
 
 def random_command(rng, state):
@@ -153,8 +167,9 @@ def commands_of_level_0_4(rng, topic):
     }
 
 
-@pytest.mark.parametrize("level", [LEVEL_0_2, LEVEL_0_3, LEVEL_0_4], ids=str)
-def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(level):
+@pytest.mark.parametrize("release", DOWNGRADES, ids=str)
+def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(release):
+    level = min(release, LEVEL_0_4)
     rng, state, commands, found = Random(1), MetadataState(), [], []
     for index in range(1, 2000):
         is_raised_now = index == 200 and level > LEVEL_0_2
@@ -163,5 +178,5 @@ def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadat
         commands.append(command.SerializeToString())
         found.append((state.apply(commands[-1], index).error, state.snapshot()))
     assert sum(not error for error, _ in found) > 500
-    answer = run_release(RELEASES[level], "-c", APPLY, stdin=pickle.dumps(commands))
+    answer = run_release(RELEASES[release], "-c", APPLY, stdin=pickle.dumps(commands))
     assert pickle.loads(answer) == found

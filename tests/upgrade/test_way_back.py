@@ -25,7 +25,6 @@ from upgrade.release import (
     RELEASE_0_1,
     RELEASE_0_2,
     RELEASE_0_3,
-    RELEASE_0_4,
     RELEASES,
     source_of,
 )
@@ -37,6 +36,9 @@ MARK = quorumlog.__version__[2]
 """What the programs below append when they run with this release."""
 
 with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
+with_the_same_level = pytest.mark.parametrize(
+    "earlier", [each for each in DOWNGRADES if each not in REFUSALS], ids=level_text
+)
 
 
 @pytest.fixture
@@ -216,7 +218,8 @@ def test_release_0_3_runs_on_the_copy_of_a_directory_from_before_the_raise(new_n
         client.table("config").put("mode", b"slow")
 
 
-def test_release_0_4_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path):
+@with_the_same_level
+def test_a_release_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path, earlier):
     node, from_node, from_cluster = new_node("a"), new_node("b"), new_node("c")
     restart(node)
     use(node, 0)
@@ -229,10 +232,10 @@ def test_release_0_4_runs_on_a_new_directory_and_restores_its_backups(new_node, 
         ("restore", tmp_path / "node", from_node.data),
         ("cluster", "restore", tmp_path / "cluster", from_cluster.data),
     ):
-        done = run_with(RELEASE_0_4, "-m", "quorumlog", *restore)
+        done = run_with(RELEASES[earlier], "-m", "quorumlog", *restore)
         assert done.returncode == 0, done.stderr
     for each in (node, from_node, from_cluster):
-        restart(each, RELEASE_0_4)
+        restart(each, RELEASES[earlier])
         use(each, 1)
         forget_producer(each, 1)
 
@@ -263,11 +266,13 @@ def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path)
     assert use_with(None).stdout == f"{MARK}3{MARK} 0.4\n"
 
 
-def test_release_0_4_uses_a_new_shared_directory(tmp_path):
-    for release in (None, RELEASE_0_4, None):
+@with_the_same_level
+def test_a_release_uses_a_new_shared_directory(tmp_path, earlier):
+    for release in (None, RELEASES[earlier], None):
         printed = run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path).stdout
         wait_for("the end of its process", lambda: not is_served(str(tmp_path)), 60)
-    assert printed == f"{MARK}4{MARK} 0.4\n"
+    _, minor = earlier
+    assert printed == f"{MARK}{minor}{MARK} 0.4\n"
 
 
 def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):

@@ -16,7 +16,7 @@ from quorumlog import Client, Unavailable, __version__
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import environment_without_settings
 from support.waiting import wait_for
-from upgrade.release import DOWNGRADES, REFUSALS, RELEASES, environment_of
+from upgrade.release import DOWNGRADES, REFUSALS, RELEASES, environment_of, level_of
 from upgrade.rolling.history import Stored, prepare, violations
 
 _PATIENCE_S = 90.0
@@ -140,7 +140,7 @@ def roll(nodes, client, programs, earlier):
             # A release also has to take over what the other one left in a crash.
             rollout.stop(node, kill=node is nodes[1])
             rollout.start(node, release)
-    assert client.cluster_status().feature_level == level_text(earlier)
+    assert client.cluster_status().feature_level == level_of(level_text(earlier))
     assert client.raise_feature_level() == "0.4"
     rollout.wait_for_progress()
 

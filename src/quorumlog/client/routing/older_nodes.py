@@ -63,9 +63,11 @@ _RELEASED_CALLS: Final = {
         "ConfirmTransaction CreateSharedGroup DeleteSharedGroup EndTransactions FindTransactions "
         "ListSharedGroups MoveSharedGroup"
     ),
+    ((0, 5), ADMIN_SERVICE): "RecoverPartitions",
+    ((0, 5), TABLES_SERVICE): "AbortTransaction ListTransactions",
 }
 """The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
-_NEXT_RELEASE: Final = (0, 5)
+_NEXT_RELEASE: Final = (0, 6)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
