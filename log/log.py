@@ -1,13 +1,13 @@
 """The log: an ordered sequence of batches on disk, with the newest ones in memory."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 from quorumlog.errors import IncompleteLog, InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.filtering.indexer import Indexer
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.memory.tail_budget import BATCH_COST_BYTES, TailBudget
@@ -15,6 +15,7 @@ from quorumlog.log.opening.recovery import RecoveryReport, recover
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.reader import Fetched
 from quorumlog.log.segments.segment_files import SegmentFiles
+from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.log.writing.deferral import Deferral
 from quorumlog.log.writing.flusher import Flushed, Flusher
 from quorumlog.log.writing.presence import Presence
@@ -29,6 +30,15 @@ __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentI
 
 _SMALL_FLUSH_BYTES: Final = 32 * 1024
 """The limit of a write that is small enough for a flush in the event loop."""
+
+
+class _Cut(NamedTuple):
+    """The arguments of ``Layout.truncate`` for a truncation from ``from_index`` on."""
+
+    from_index: int
+    before: BatchHeader
+    byte_position: int
+    sparse: SparseIndex
 
 
 class Log(ReadableLog):
@@ -77,6 +87,7 @@ class Log(ReadableLog):
         self._list_updater = list_updater
         self._tail_budget = tail_budget
         self._indexer = Indexer(state)
+        self._prepared_cut: _Cut | None = None
 
     @classmethod
     def open(
@@ -204,6 +215,9 @@ class Log(ReadableLog):
             or writer.durable_start != state.start_offset
         ):
             return 0
+        indexer = self._indexer
+        if work.segment.end >= indexer.due_byte_position and indexer.may_read(work.batches[-1]):
+            return 0
         if not writer.is_synced:
             # A sync would cover the writes of earlier flushes, which may be many.
             due_s = self._flusher.sync_due_s
@@ -250,7 +264,7 @@ class Log(ReadableLog):
         """Remove the batches from ``from_index`` on. Durable when a later ``flush`` returns.
 
         After the end of the log it does nothing. Reads headers from disk if the batches are not in
-        memory.
+        memory, unless ``prepare_truncation`` has done so.
 
         Raises:
             InvariantViolation: ``from_index`` is not above the commit floor, or before the log.
@@ -265,14 +279,27 @@ class Log(ReadableLog):
                 f"everything through {self.commit_floor} is committed and the log starts at "
                 f"{self.start_index}"
             )
-        before = self.preceding_header(from_index)
-        byte_position, index = self.place_of(from_index)
+        _, before, byte_position, index = self._cut_at(from_index)
+        self._prepared_cut = None
         with self._state.lock:
             self._state.check_usable()
             self._layout.truncate(before, byte_position, index)
             self._flusher.truncated(before.last_index, before.term)
             self.deferral.truncated(before.last_index, before.term)
         self.forget_hints()
+        # A thread that is still reading would leave outdated hints in its open file.
+        self._files.close_idle()
+
+    def prepare_truncation(self, from_index: int) -> None:
+        """Read what ``truncate`` needs for this uncommitted batch. Any thread may call this. The
+        owner may append meanwhile, but must not truncate."""
+        self._prepared_cut = self._cut_at(from_index)
+
+    def _cut_at(self, from_index: int) -> _Cut:
+        prepared = self._prepared_cut
+        if prepared is not None and prepared.from_index == from_index:
+            return prepared
+        return _Cut(from_index, self.preceding_header(from_index), *self.place_of(from_index))
 
     def advance_commit_floor(self, index: int) -> None:
         """Record that all batches through ``index`` are committed. They are never truncated.
@@ -309,11 +336,12 @@ class Log(ReadableLog):
             self._state.check_usable()
             return self._layout.roll(self._state.clock.wall_ms())
 
-    def advance_start(self, offset: int) -> None:
+    def advance_start(self, offset: int, *, known_committed: int = 0) -> None:
         """Delete all records before ``offset``. They cannot be read any more.
 
         Durable when a later ``flush`` returns. ``remove_deleted`` frees the disk space. A lower
-        offset than before has no effect.
+        offset than before has no effect. May read a header from disk, unless ``offset`` is at most
+        ``known_committed``, an offset before which the caller knows all records to be committed.
 
         Raises:
             InvariantViolation: records before ``offset`` are not committed.
@@ -322,7 +350,7 @@ class Log(ReadableLog):
         self._state.check_usable()
         if offset <= self.start_offset:
             return
-        committed = self.committed_offset()
+        committed = known_committed if offset <= known_committed else self.committed_offset()
         if offset > committed:
             raise InvariantViolation(
                 f"{self._state.directory}: records before {offset} cannot be deleted: only those "

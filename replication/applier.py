@@ -3,10 +3,15 @@
 Batches are applied in log order. Each first updates the state, then the offsets that are visible to
 readers, and then completes its proposal. While no proposal waits, as on a follower or after a
 start, a *run* of consecutive RECORDS batches takes these steps together.
+
+Batches in memory are applied at once. Those that are only on disk, as after a start, are a
+*backlog*: a task reads and applies them in the steps of the scheduler.
 """
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -22,7 +27,9 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import AppliesRuns, StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
+from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import Index, Offset, RaftGroupId
 
 _log = get_logger(__name__)
@@ -30,12 +37,18 @@ _log = get_logger(__name__)
 BATCH_COST_BYTES: Final = 8 * 1024
 """The cost of applying a batch in addition to its bytes, as a number of bytes.
 
-Without it, a start would apply many small batches in one turn of the event loop. During that time
-no other group of the node could vote.
+Without it, a follower would apply many small batches in one turn of the event loop. During that
+time no other group of the node could vote.
 """
 
 _READ_BYTES: Final = 64 * 1024
-"""Bytes that are read and checked at a time: some hundred small batches."""
+"""Bytes that are taken from memory at a time: some hundred small batches."""
+
+_STEP_BYTES: Final = 16 * 1024
+"""Bytes of a backlog that are read and checked in one step."""
+
+_STEP_BATCHES: Final = 32
+"""Batches of a backlog that are applied in one step."""
 
 _MIN_RUN: Final = 4
 """Fewer batches are faster one by one."""
@@ -70,6 +83,7 @@ class Applier:
         trimmer: Trimmer,
         proposals: Proposals,
         barriers: Barriers,
+        reads: DiskReads,
         chunk_bytes: int,
         wake: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -79,7 +93,8 @@ class Applier:
         Args:
             chunk_bytes: about how much is applied in one turn of the event loop.
             wake: schedules the next turn.
-            failed: called after an unexpected exception while the state is saved.
+            failed: called after an unexpected exception while the state is saved, or a backlog is
+                applied.
         """
         self._group = group
         self._core = core
@@ -90,6 +105,8 @@ class Applier:
         self._trimmer = trimmer
         self._proposals = proposals
         self._barriers = barriers
+        self._reads = reads
+        self._backlog: asyncio.Task[None] | None = None
         self._chunk_bytes = chunk_bytes
         self._read_bytes = min(_READ_BYTES, chunk_bytes)
         self._wake = wake
@@ -105,6 +122,11 @@ class Applier:
         self.pending_state = pending_state
         self.serving_term = -1
 
+    @property
+    def state_index(self) -> Index:
+        """The last batch in the present or the pending state."""
+        return self.applied_index if self.pending_state is None else self.pending_state.index
+
     def apply(self) -> None:
         """Install the pending state if the log has passed it, and apply committed batches.
 
@@ -119,42 +141,73 @@ class Applier:
             self._install_pending(self.pending_state)
             if self.pending_state is not None:
                 return
-        saver, watermark, proposals = self._saver, self.high_watermark, self._proposals
         room_bytes = self._chunk_bytes
-        while self.applied_index < commit_index:
+        while self.applied_index < commit_index and self._backlog is None:
             if room_bytes <= 0:
                 self._wake()
                 break
             first = self.applied_index + 1
-            batches = self._log.slice(first, self._read_bytes)
-            steps: Iterable[Batch] = batches
-            if len(batches) >= _MIN_RUN:
-                count = bisect_right(batches, commit_index, key=_LAST_INDEX)
-                steps = batches = batches[: min(count, 1 + room_bytes // BATCH_COST_BYTES)]
-                if self._applies_runs is not None and not proposals.waiting:
-                    steps = self._ends_of_runs(self._applies_runs, batches)
-            for batch in steps:
-                header = batch.header
-                last_index = header.index + header.index_count - 1
-                if last_index > commit_index:
-                    break
-                result = self._state_machine.apply(batch)
-                self.applied_index, saver.last = Index(last_index), header
-                if (next_offset := header.base_offset + header.record_count) > watermark.value:
-                    watermark.value = Offset(next_offset)
-                    if watermark.waiting:
-                        watermark.wake()
-                if proposals.waiting:
-                    proposals.committed(header, result)
-                if header.kind:  # RECORDS is 0
-                    self._applied_other(batch)
-                saver.unsaved_bytes += HEADER_SIZE + header.body_length + saver.batch_bytes
-                if saver.unsaved_bytes >= saver.due_bytes:
-                    saver.save_soon(self._failed)
+            batches = self._log.slice_in_memory(first, self._read_bytes)
+            if not batches:
+                self._backlog = asyncio.create_task(self._apply_backlog())
+                break
+            del batches[1 + room_bytes // BATCH_COST_BYTES :]
+            self._apply_batches(batches, commit_index)
             if self.applied_index < first:
                 break  # the commit index is within a GAP
             if self.applied_index < commit_index:
                 room_bytes -= size_of(batches) + len(batches) * BATCH_COST_BYTES
+
+    def stop(self) -> None:
+        """Apply no more of a backlog. The replica is closed or fenced."""
+        if self._backlog is not None:
+            self._backlog.cancel()
+
+    async def _apply_backlog(self) -> None:
+        log = self._log
+        count = min(_STEP_BATCHES, 1 + self._chunk_bytes // BATCH_COST_BYTES)
+        try:
+            while self.applied_index < min(log.commit_floor, log.memory_index - 1):
+                await defer(Work.CATCH_UP)
+                first, commit_index = self.applied_index + 1, log.commit_floor
+                read = partial(log.committed_slice, first, _STEP_BYTES)
+                batches = await self._reads.run(read, Work.CATCH_UP)
+                for begin in range(0, len(batches), count):
+                    await defer(Work.CATCH_UP)
+                    self._apply_batches(batches[begin : begin + count], commit_index)
+                if self.applied_index < first and log.commit_floor == commit_index:
+                    return  # the commit index is within a GAP
+            self._wake()
+        except Exception as error:
+            self._failed(error)
+        finally:
+            self._backlog = None
+
+    def _apply_batches(self, batches: list[Batch], commit_index: Index) -> None:
+        """Apply those of the next ``batches`` that end at or before ``commit_index``."""
+        saver, watermark, proposals = self._saver, self.high_watermark, self._proposals
+        steps: Iterable[Batch] = batches
+        if len(batches) >= _MIN_RUN and self._applies_runs is not None and not proposals.waiting:
+            count = bisect_right(batches, commit_index, key=_LAST_INDEX)
+            steps = self._ends_of_runs(self._applies_runs, batches[:count])
+        for batch in steps:
+            header = batch.header
+            last_index = header.index + header.index_count - 1
+            if last_index > commit_index:
+                break
+            result = self._state_machine.apply(batch)
+            self.applied_index, saver.last = Index(last_index), header
+            if (next_offset := header.base_offset + header.record_count) > watermark.value:
+                watermark.value = Offset(next_offset)
+                if watermark.waiting:
+                    watermark.wake()
+            if proposals.waiting:
+                proposals.committed(header, result)
+            if header.kind:  # RECORDS is 0
+                self._applied_other(batch)
+            saver.unsaved_bytes += HEADER_SIZE + header.body_length + saver.batch_bytes
+            if saver.unsaved_bytes >= saver.due_bytes:
+                saver.save_soon(self._failed)
         if self._barriers.confirmed_reads:
             self._barriers.applied(self.applied_index)
 
@@ -176,6 +229,7 @@ class Applier:
         self.restored_index = max(self.restored_index, state.index)
         self.high_watermark.advance(state.next_offset)
         self._trimmer.apply_log_start()
+        self._barriers.applied(self.applied_index)
         _log.info("state_installed", group=self._group, index=state.index)
 
     def _ends_of_runs(self, machine: AppliesRuns, batches: Sequence[Batch]) -> Iterator[Batch]:

@@ -19,6 +19,7 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.disk_latency import MAX_SLACK_S, SLOW_S, DiskLatencyMonitor
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.persister import TIMER_STEP_S, Persister, SharedJournal
+from quorumlog.replication.preloading import Preloader
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Outgoing, Worklists
@@ -44,6 +45,7 @@ class DrivenReplica(Protocol):
     group: RaftGroupId
     core: RaftCore
     log: Log
+    preloader: Preloader
     takes_part: bool
     failure: Exception | None
 
@@ -319,8 +321,10 @@ class CoreDriver:
             return
         self.update_delays()
         deadline = self._core.deadline
-        if now >= deadline and self._core.role is not Role.LEADER and self.persister.is_saving:
-            # It cannot start an election before its disk is done, and that sets the timer again.
+        waits_for_disk = self.persister.is_saving or self._replica.preloader.is_reading
+        if now >= deadline and self._core.role is not Role.LEADER and waits_for_disk:
+            # It cannot start an election before its vote is saved, and needs none while it holds a
+            # request of its leader.
             self._timer_at = now + self._config.raft.heartbeat_s
             self._timer = self._loop.call_later(self._config.raft.heartbeat_s, self._timer_fired)
             return

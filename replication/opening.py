@@ -33,6 +33,7 @@ from quorumlog.replication.disk_latency import DiskLatencyMonitor
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.group_files import ConfigEntries, GroupFiles, OpenedFiles
 from quorumlog.replication.journal.journal import Journal
+from quorumlog.replication.preloading import load_term
 from quorumlog.replication.replica import NodeTimers, Replica
 from quorumlog.replication.saved_state import FoundStates, MachineState, StateSaver, find_states
 from quorumlog.replication.space_monitor import SpaceMonitor
@@ -156,6 +157,9 @@ class Opener:
             state_machine=spec.state_machine,
             machine_state=machine_state,
         )
+        if found.pending_state is not None:
+            # The applier compares it.
+            await self._executor.run(partial(load_term, log, found.pending_state.index))
         members, configurations = await self._executor.run(
             partial(
                 self._files.find_members,

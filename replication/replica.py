@@ -53,6 +53,7 @@ from quorumlog.replication.disk_latency import DiskLatencyMonitor
 from quorumlog.replication.driver import CoreDriver
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.persister import SharedJournal
+from quorumlog.replication.preloading import Preloader
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_monitor import SpaceMonitor
@@ -120,6 +121,8 @@ class Replica:
         "high_watermark",
         "log",
         "persister",
+        "preloader",
+        "reads",
         "set_aside",
         "start_empty",
         "state_machine",
@@ -215,10 +218,12 @@ class Replica:
             state_machine=state_machine,
             saver=saver,
             executor=executor,
+            reads=reads,
+            state_index=lambda: self.applier.state_index,
             wake=self.driver.schedule_drain,
             failed=self._fence,
         )
-        self.applier = Applier(
+        self.applier: Applier = Applier(
             group=group,
             core=core,
             log=log,
@@ -229,9 +234,13 @@ class Replica:
             trimmer=self.trimmer,
             proposals=self._proposals,
             barriers=self._barriers,
+            reads=reads,
             chunk_bytes=config.apply_chunk_bytes,
             wake=self.driver.schedule_drain,
             failed=self._fence,
+        )
+        self.preloader = Preloader(
+            core=core, log=log, reads=reads, receive=self.receive, failed=self._fence
         )
         self.high_watermark = self.applier.high_watermark
         self._catch_up = catch_up(self)
@@ -462,6 +471,8 @@ class Replica:
         core, now = self.core, self._clock.monotonic_s()
         commit_index = core.commit_index
         try:
+            if not self.preloader.admits(sender, message, now):
+                return
             if (
                 isinstance(message, AppendRequest)
                 and (message.prev_index < commit_index or sender != core.leader_id)
@@ -556,7 +567,7 @@ class Replica:
         """Take no further part from now on. Returns the task that :meth:`close` waits for."""
         if self._closing is None:
             self._closed = True
-            self.takes_part = False
+            self._withdraw()
             self._end_quiescence()
             self._closing = asyncio.create_task(self._close())
         return self._closing
@@ -683,7 +694,7 @@ class Replica:
             return
         error = self.log.loss or error
         self.failure = error if isinstance(error, Exception) else LogFenced(repr(error))
-        self.takes_part = False
+        self._withdraw()
         fenced = _fenced(error)
         _log.error("replica_fenced", group=self.group, error=_reason_of(error), exc_info=error)
         self.driver.cancel_timer()
@@ -694,6 +705,12 @@ class Replica:
         self._end_quiescence()
         if isinstance(error, Corrupt):
             self._on_damage(self, error)
+
+    def _withdraw(self) -> None:
+        """Take no further part. Reads that are in progress have no effect any more."""
+        self.takes_part = False
+        self.applier.stop()
+        self.preloader.stop()
 
     def _end_quiescence(self) -> None:
         """This replica takes no further part, so no other member may rely on it as a quiesced

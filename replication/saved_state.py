@@ -34,13 +34,10 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import PartwiseSnapshot, StateMachine
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Index, RaftGroupId
 
 _NO_BOUND: Final = (1 << 64) - 1
-
-_TURN_BYTES: Final = 64 * 1024
-"""The part of a state that is encoded in one turn of the event loop, if the state comes in parts.
-For JSON that is about a millisecond of work."""
 
 _log = get_logger(__name__)
 
@@ -258,16 +255,11 @@ def _parts_of(state_machine: StateMachine) -> Iterator[bytes]:
 
 
 async def _complete(snapshot: StateSnapshot, parts: Iterator[bytes]) -> StateSnapshot:
-    """``snapshot`` with the state in ``parts``. After each ``_TURN_BYTES`` of them, the event loop
-    can do other work."""
+    """``snapshot`` with the state in ``parts``. Other tasks may run between two of them."""
     taken: list[bytes] = []
-    turn_bytes = 0
     for part in parts:
         taken.append(part)
-        turn_bytes += len(part)
-        if turn_bytes >= _TURN_BYTES:
-            turn_bytes = 0
-            await asyncio.sleep(0)
+        await defer_if_long(Work.MAINTENANCE)
     return replace(snapshot, state=b"".join(taken))
 
 

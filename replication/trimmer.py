@@ -19,6 +19,8 @@ from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
+from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, Offset
 
@@ -44,15 +46,20 @@ class Trimmer:
         state_machine: StateMachine,
         saver: StateSaver,
         executor: Executor,
+        reads: DiskReads,
+        state_index: Callable[[], Index],
         wake: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
-        """``wake`` schedules a flush. ``failed`` is called after an unexpected exception."""
+        """The applier still needs the batches after ``state_index()``. ``wake`` schedules a flush.
+        ``failed`` is called after an unexpected exception."""
         self._log = log
         self._core = core
         self._state_machine = state_machine
         self._saver = saver
         self._executor = executor
+        self._reads = reads
+        self._state_index = state_index
         self._wake = wake
         self._failed = failed
         self._work: asyncio.Future[Any] | None = None
@@ -70,7 +77,8 @@ class Trimmer:
         restart. Raises what :meth:`Log.advance_start` and :meth:`Log.roll` raise.
         """
         log, offset = self._log, self._state_machine.log_start.offset
-        self._advance_start(offset)
+        applied = self._saver.last
+        self._advance_start(offset, 0 if applied is None else applied.next_offset)
         if log.active_base_offset < log.end_offset <= offset:
             # At once. Otherwise later batches, such as the command that releases this file, would
             # be in the same file and keep it on disk.
@@ -80,12 +88,14 @@ class Trimmer:
         """The segments with their sizes on disk, oldest first. If one cannot be read, those before
         it, and the error: see :meth:`SegmentMaintenance.segments_before_damage`."""
         maintenance = self._log.maintenance
-        await asyncio.sleep(0)  # a pass over many partitions must let other tasks run
+        await defer_if_long(Work.MAINTENANCE)
         await self._wait_for_turn()
         if maintenance.has_few_loaded_segments():
             # Retention asks this of every partition, several times a second while any has work.
             return maintenance.segments_before_damage()
-        return await self._run(maintenance.segments_before_damage)
+        read = self._reads.in_thread(maintenance.segments_before_damage, Work.MAINTENANCE)
+        self._work = work = asyncio.ensure_future(read)
+        return await shielded(work)
 
     async def older_saved_index(self) -> Index:
         """See :meth:`StateSaver.find_older_index`."""
@@ -138,8 +148,10 @@ class Trimmer:
         """
         if self._state_machine.needs_saved_state:
             return 0
-        self._advance_start(min(start.offset, self._log.committed_offset()))
-        return await self._remove(start.free_index)
+        committed = await self._reads.run(self._log.committed_offset, Work.MAINTENANCE)
+        self._check_open()
+        self._advance_start(min(start.offset, committed), committed)
+        return await self._remove(min(start.free_index, self._state_index()))
 
     async def compact(
         self,
@@ -164,9 +176,9 @@ class Trimmer:
             if work is not None:
                 await asyncio.wait([work])
 
-    def _advance_start(self, offset: int) -> None:
+    def _advance_start(self, offset: int, known_committed: int) -> None:
         before = self._log.start_offset
-        self._log.advance_start(offset)
+        self._log.advance_start(offset, known_committed=known_committed)
         if self._log.start_offset > before:
             self._wake()
 

@@ -58,6 +58,10 @@ class Indexer:
         self._samples_to_skip = 0
         self._is_loading = False
 
+    def may_read(self, newest: Batch) -> bool:
+        """Whether the sample ``newest`` could make the indexer read older batches."""
+        return self._is_loading or newest.header.record_count >= _MIN_RECORDS
+
     def sample(self, view: LogView) -> None:
         """Take the sample that is due, and index the new batches if history is loading."""
         layout = self._state.layout

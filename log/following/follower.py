@@ -32,6 +32,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.memory.tail import Tail
+from quorumlog.log.memory.terms import KnownTerms
 from quorumlog.log.opening.completeness import (
     check_compacted,
     check_no_lone_index,
@@ -358,6 +359,7 @@ class FollowedLog:
         layout.last_timestamp_ms = last.timestamp_ms
         layout.written_index = mark.index
         layout.tail = tail
+        layout.terms = KnownTerms()  # the owner may have truncated the log
 
     def _relist(self, *, is_changed: bool = False, is_cut: bool = False) -> None:
         """List the directory. The caller holds the mutex.

@@ -33,6 +33,7 @@ from quorumlog.log.memory.pending import (
     last_kept_by,
 )
 from quorumlog.log.memory.tail import Tail
+from quorumlog.log.memory.terms import KnownTerms
 from quorumlog.log.segments.cipher import SegmentCipher, encrypted_size
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START, Segment
@@ -83,6 +84,8 @@ class Layout:
         self.last_term = last.term
         self.last_timestamp_ms = last.timestamp_ms
         self.tail = Tail(self.next_index)
+        self.terms = KnownTerms()
+        self.terms.add(last.term, last.last_index, last.last_index)
         self.written_index = Index(last.next_index - 1)
         """All batches through this one can be read from the files."""
         self.journaled_index = Index(0)
@@ -246,6 +249,7 @@ class Layout:
         if from_index < physical_next:
             self.pending.append(TruncateWork(segment, byte_position, before, removed))
         self.tail.cut(from_index)
+        self.terms.keep(range(from_index))
         self.next_index = from_index
         self.end_offset = before.next_offset
         self.last_term = before.term
@@ -265,12 +269,19 @@ class Layout:
     def remove_first(self, count: int) -> list[Segment]:
         """Remove the first ``count`` segments from the list, and return them."""
         removed, self.segments = self.segments[:count], self.segments[count:]
+        self.terms.keep(range(self.segments[0].first_index, self.next_index))
         return removed
 
     def holds(self, run: Sequence[Segment]) -> bool:
         """Whether the log contains the consecutive segments ``run``."""
         number = self.segment_of_index(run[0].first_index)
         return list(run) == self.segments[number : number + len(run)]
+
+    def keep_terms(self, sealed: Segment, index: SparseIndex) -> None:
+        """Keep the terms in the sparse index of a segment, unless it has left the log."""
+        if self.holds([sealed]):
+            number = self.segment_of_index(sealed.first_index)
+            self.terms.add_segment(index, self.last_index_of(number))
 
     def replace(self, old: Sequence[Segment], new: Segment) -> None:
         """Replace the segments ``old``, which the log contains, by ``new``."""

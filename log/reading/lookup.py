@@ -20,7 +20,7 @@ from quorumlog.log.reading.reader import Range, find_offset, read_batch_at
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.sparse_index import Entry, SparseIndex
-from quorumlog.types import Index, Term
+from quorumlog.types import Index
 
 T = TypeVar("T")
 
@@ -135,14 +135,16 @@ class Lookup:
             )
             return Index(entry.index)
 
-    def term_at(self, index: int) -> Term:
-        """The term of batch ``index``, which is written."""
+    def load_terms(self, index: int) -> None:
+        """Let the layout keep the terms of the sealed segment with batch ``index``. Does nothing if
+        the list of segments changes meanwhile, as it does with each truncation."""
+        segments = self._layout.segments
         opened, segment, last_index, sparse = self._open_at(index)
         with opened:
-            entry = self._entry(
-                opened, segment, last_index, sparse, lambda sparse: sparse.at_index(index)
-            )
-            return Term(entry.term)
+            sparse = self._entry(opened, segment, last_index, sparse, lambda sparse: sparse)
+        with self._state.lock:
+            if self._layout.segments is segments:
+                self._layout.keep_terms(segment, sparse)
 
     def index_of(self, segment: Segment, last_index: int) -> SparseIndex:
         """The sparse index of a sealed segment that will not be removed or replaced.

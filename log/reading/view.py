@@ -73,6 +73,8 @@ class LogView:
     def term_at(self, index: int) -> Term:
         """The term of batch ``index``, or of the batch before the first one of the log.
 
+        Reads the disk only for a segment that was sealed before the log was opened, and only once.
+
         Raises:
             IndexOutOfRange: ``index`` is not in ``[start_index - 1, last_index]``.
         """
@@ -87,10 +89,14 @@ class LogView:
                 first = layout.segments[0]
                 if index < first.first_index:
                     return first.header.prev_term
+                sparse = layout.segments[layout.segment_of_index(index)].index
+                term = layout.terms.at(index) if sparse is None else sparse.at_index(index).term
+                if term is not None:
+                    return Term(term)
             # If the start of the log has passed this index in the meantime, the next round finds it
             # above.
             with suppress(IndexOutOfRange):
-                return self._lookup.term_at(index)
+                self._lookup.load_terms(index)
 
     def size_from(self, index: int) -> tuple[int, int]:
         """Approximate number of records, and of bytes, from batch ``index`` to the end.
@@ -162,6 +168,31 @@ class LogView:
                 return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
         opened, where = self._lookup.at_index(first_index)
         with opened:
+            batches, _ = read_batches(opened, where, max_bytes)
+            return batches
+
+    def slice_in_memory(self, first_index: int, max_bytes: int) -> list[Batch]:
+        """As ``slice`` for a batch that the log has, but empty if that is only on disk."""
+        state, layout = self._state, self._layout
+        with state.lock:
+            if state.is_closed or state.fence_reason is not None:
+                state.check_usable()
+            if first_index < layout.tail.first_index:
+                return []
+            if first_index == layout.next_index - 1:
+                return layout.tail.batches[-1:]
+            return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
+
+    def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]:
+        """As ``slice``, up to the commit floor. The owner may truncate the log meanwhile."""
+        last_index = self._state.commit_floor
+        if first_index > last_index:
+            return []
+        if batches := self._from_tail(first_index, last_index, max_bytes):
+            return batches
+        opened, where = self._lookup.at_index(first_index)
+        with opened:
+            where = replace(where, last_index=min(where.last_index, last_index))
             batches, _ = read_batches(opened, where, max_bytes)
             return batches
 
@@ -420,7 +451,8 @@ class LogView:
         """The byte position of batch ``index`` in its segment, and the sparse index of the batches
         before it.
 
-        Only for the owner, and above the commit floor, where no segment is removed or replaced.
+        Only above the commit floor, where no segment is removed or replaced, and not during a
+        truncation.
         """
         with self._state.lock:
             layout = self._layout
@@ -436,11 +468,11 @@ class LogView:
                 in_tail_bytes = sum(
                     encrypted_size(layout.tail.get(each).header) for each in numbers
                 )
-            sparse = segment.index
+            sparse, end = segment.index, segment.end
         if sparse is None:
             sparse = self._lookup.index_of(segment, last_index)
         if is_in_tail:
-            return segment.end - in_tail_bytes, sparse.until(index)
+            return end - in_tail_bytes, sparse.until(index)
         if index == segment.first_index:
             return DATA_START, sparse.until(index)
         opened, where = self._lookup.at_index(index)

@@ -83,6 +83,14 @@ class SparseIndex:
         """All entries, in order."""
         return map(Entry, *self._columns)
 
+    def first_of_each_term(self) -> list[Entry]:
+        """The entries with which the terms begin in this segment, in order."""
+        terms, firsts, at = self._columns[4], [], 0
+        while at < len(terms):
+            firsts.append(self._entry(at))
+            at = bisect_right(terms, terms[at], lo=at + 1)
+        return firsts
+
     def add(self, header: BatchHeader, byte_position: int) -> None:
         """Add the next batch of the segment, which is at ``byte_position``, if it needs an
         entry."""

@@ -278,5 +278,6 @@ class Flusher:
         with self._state.lock:
             sealed = work.sealed
             if sealed.index is work.index and sealed is not self._state.layout.segments[-1]:
+                self._state.layout.keep_terms(sealed, work.index)
                 sealed.index = None
                 sealed.is_sealed = True

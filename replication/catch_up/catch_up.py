@@ -89,9 +89,10 @@ class CatchUp:
                 self._on_recovered,
                 repair_command(directory, keys, LAST_RESORT),
             )
-        self._feeder = Feeder(replica, executor, pacer)
+        self._feeder = Feeder(replica, pacer)
         self._receiver = StateReceiver(
             group=replica.group,
+            log=replica.log,
             disk=disk,
             directory=directory,
             executor=executor,

@@ -1,4 +1,4 @@
-"""Reads batches for followers that are far behind, on the executor and at a limited rate."""
+"""Reads batches that are not in memory for followers, the committed ones at a limited rate."""
 
 import asyncio
 from functools import partial
@@ -6,28 +6,29 @@ from typing import Final
 
 from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
 from quorumlog.log.format.batch import Batch, size_of
-from quorumlog.ports import Executor
+from quorumlog.log.log import Log
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import NodeId, Term
 
 MAX_READ_BYTES: Final = 64 * 1024
 """The limit of one read. It is small so that followers and groups take turns, and so that producers
 do not wait long behind it in an event loop, on a connection or for a disk."""
 
+_RETRY_S: Final = 0.01
+
 
 class Feeder:
     """One read per follower at a time. Called in the event loop.
 
-    Only committed batches are read. They are never truncated, so the executor needs no lock. The
-    core itself sends batches that are in memory, without this limit, so it does not affect a
-    follower that keeps up.
+    The core itself sends batches that are in memory, so the rate does not affect a follower that
+    keeps up. A leader truncates nothing, and a read that ends in a later term is discarded.
     """
 
-    def __init__(self, replica: Owner, executor: Executor, pacer: CatchUpPacer) -> None:
+    def __init__(self, replica: Owner, pacer: CatchUpPacer) -> None:
         self._replica = replica
-        self._executor = executor
         self._pacer = pacer
         self._reads: dict[NodeId, asyncio.Task[list[Batch]]] = {}
         self._closing = asyncio.Event()
@@ -47,9 +48,11 @@ class Feeder:
 
     def _ended(self, peer: NodeId, term: Term, done: "asyncio.Task[list[Batch]]") -> None:
         del self._reads[peer]
-        if done.cancelled() or self._replica.core.term != term:
+        if done.cancelled():
             return
         error = done.exception()
+        if self._replica.core.term != term:
+            return  # a truncation may have changed the batches, or caused the error
         if error is None:
             self._replica.feed(peer, done.result())
         elif isinstance(error, Exception):
@@ -61,19 +64,27 @@ class Feeder:
         Raises:
             Corrupt, StorageError.
         """
-        log = self._replica.log
-        max_bytes = min(request.max_bytes, MAX_READ_BYTES)
-        await self._wait(self._pacer.reserve(max_bytes))
+        replica = self._replica
+        max_bytes = request.max_bytes
+        # Producers wait for uncommitted batches.
+        is_paced = request.first_index <= replica.core.commit_index
+        if is_paced:
+            max_bytes = min(max_bytes, MAX_READ_BYTES)
+            await self._wait(self._pacer.reserve(max_bytes))
+            await defer(Work.CATCH_UP)
         if self._closing.is_set():
             return []
-        floor = log.commit_floor
+        read = partial(_read_with_terms, replica.log, request.first_index, max_bytes)
         try:
-            batches = await self._executor.run(partial(log.slice, request.first_index, max_bytes))
+            batches = await replica.reads.run(read, Work.CATCH_UP)
         except (Closed, LogFenced, IndexOutOfRange):
-            return []  # deleted meanwhile: the core will ask for other batches if it needs any
-        # A batch is always read as a whole, even if it is larger. Then the next reads wait longer.
-        self._pacer.reserve(max(0, size_of(batches) - max_bytes))
-        return [batch for batch in batches if batch.header.index <= floor]
+            # The core asks again at once, until it notices that the batches are gone.
+            await self._wait(_RETRY_S)
+            return []
+        if is_paced:
+            # A batch is always read as a whole, even if it is larger. Then later reads wait longer.
+            self._pacer.reserve(max(0, size_of(batches) - max_bytes))
+        return batches
 
     async def _wait(self, delay_s: float) -> None:
         if delay_s > 0:
@@ -82,3 +93,12 @@ class Feeder:
                     await self._closing.wait()
             except TimeoutError:
                 return
+
+
+def _read_with_terms(log: Log, first_index: int, max_bytes: int) -> list[Batch]:
+    """Also loads the terms that the request with these batches names, and the next request."""
+    batches = log.slice(first_index, max_bytes)
+    if batches:
+        log.term_at(batches[0].header.index - 1)
+        log.term_at(batches[-1].header.last_index)
+    return batches

@@ -10,6 +10,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.core.raft import RaftCore
+from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 
@@ -20,6 +21,7 @@ class Owner(Protocol):
     group: RaftGroupId
     core: RaftCore
     log: Log
+    reads: DiskReads
 
     @property
     def serving(self) -> bool: ...

@@ -109,8 +109,8 @@ class Recovery:
         if core.durable_index < end:
             return
         # After an installed state, the log may start after ``end``. Then everything up to there is
-        # committed.
-        if end >= log.start_index and log.term_at(end) != core.term:
+        # committed. The last term comes first, because an outdated batch may be only on disk.
+        if end >= log.start_index and not log.last_term == core.term == log.term_at(end):
             return
         self._is_recovered = True
         _log.info("replica_recovered", group=self._replica.group, index=end, term=core.term)

@@ -44,6 +44,7 @@ from quorumlog.replication.catch_up.messages import (
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 ANSWER_TIMEOUT_S: Final = 5.0
@@ -206,6 +207,7 @@ class SegmentRepairer:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._pacer.reserve(MAX_READ_BYTES)):
                 await self._closing.wait()
+        await defer(Work.CATCH_UP)
         batches = await self._read(group, question)
         if not self._stop.is_set():
             self._send(sender, group, BatchAnswer(question.nonce, join_batches(batches)))
@@ -219,8 +221,8 @@ class SegmentRepairer:
         if not replica.log.start_index <= question.first_index <= last_index:
             return []
         try:
-            read = partial(replica.log.slice, question.first_index, MAX_READ_BYTES)
-            batches = await self._executor.run(read)
+            read = partial(replica.log.committed_slice, question.first_index, MAX_READ_BYTES)
+            batches = await replica.reads.run(read, Work.CATCH_UP)
         except (Closed, LogFenced, IndexOutOfRange):
             return []
         except (StorageError, OSError) as error:

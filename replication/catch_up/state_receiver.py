@@ -2,14 +2,16 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
-from quorumlog.errors import StorageError
+from quorumlog.errors import QuorumlogError, StorageError
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import DRAFT_NAME
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, read_snapshot
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId
+from quorumlog.replication.preloading import load_term
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -41,6 +43,7 @@ class StateReceiver:
         self,
         *,
         group: RaftGroupId,
+        log: Log,
         disk: Disk,
         directory: str,
         executor: Executor,
@@ -50,6 +53,7 @@ class StateReceiver:
         """``complete`` is called with a state that is complete in the draft. It decides about the
         installation."""
         self._group = group
+        self._log = log
         self._disk = disk
         self._draft = f"{directory}/{DRAFT_NAME}"
         self._executor = executor
@@ -92,7 +96,7 @@ class StateReceiver:
             self._received_bytes = chunk.byte_position + len(data)
             snapshot = None
             if self._received_bytes == chunk.state.size_bytes:
-                snapshot = await self._executor.run(partial(read_snapshot, self._disk, self._draft))
+                snapshot = await self._executor.run(self._read_draft)
         except (StorageError, OSError) as error:
             # The disk is probably full. The leader sends the chunk again, and the transfer starts
             # from the beginning.
@@ -105,6 +109,14 @@ class StateReceiver:
         if snapshot is not None:
             self._state = None
             self._complete(snapshot)
+
+    def _read_draft(self) -> StateSnapshot:
+        snapshot = read_snapshot(self._disk, self._draft)
+        if snapshot.origin is not None:
+            # For `is_needed`, which meets the error again unless a change of the log caused it.
+            with suppress(QuorumlogError):
+                load_term(self._log, snapshot.origin.start_index - 1)
+        return snapshot
 
     def _write_draft(self, byte_position: int, data: bytes) -> None:
         file = self._disk.open(self._draft, create=True)

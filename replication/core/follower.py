@@ -46,6 +46,17 @@ def accept(
     return Accepted(response, truncated_from)
 
 
+def first_conflict(log: RaftLog, batches: tuple[Batch, ...]) -> Index | None:
+    """The index from which :func:`accept` would truncate ``log`` for ``batches``, or None."""
+    for batch in batches:
+        index = _first_to_compare(log, batch.header)
+        if index > log.last_index:
+            break
+        if index >= log.start_index and log.term_at(index) != batch.header.term:
+            return index
+    return None
+
+
 def _refusal(log: RaftLog, commit_index: Index, request: AppendRequest) -> AppendResponse:
     prev_index = request.prev_index
     if prev_index <= commit_index:

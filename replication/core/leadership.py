@@ -509,7 +509,7 @@ class Leadership:
                 break
             first_index = progress.next_index
             limit_bytes = min(room_bytes, config.max_append_bytes)
-            if first_index <= commit_index and first_index < log.memory_index:
+            if first_index < log.memory_index:
                 self.cold_reads[peer] = ColdRead(first_index, limit_bytes)
                 break
             key = first_index, limit_bytes

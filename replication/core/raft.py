@@ -478,10 +478,10 @@ class RaftCore:
         self._election_at += late_s + 4 * self.disk_delay_s
 
     def feed(self, peer: NodeId, batches: Sequence[Batch]) -> None:
-        """Send committed ``batches`` to a follower that is far behind.
+        """Send ``batches``, which are not in memory, to a follower.
 
-        They were read for ``leadership.cold_reads``. Does nothing if the follower needs other
-        batches by now.
+        They were read in this term for ``leadership.cold_reads``. Does nothing if the follower
+        needs other batches by now.
         """
         if self.leadership is not None:
             request = self.leadership.feed(peer, batches, self.commit_index)

@@ -14,6 +14,7 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import AppendRequest
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode
+from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import NodeId, RaftGroupId
 from sim.disk import SimDisk, SimFile
 from support.replica_cluster import Cluster, draft, values_of
@@ -42,6 +43,8 @@ def _watched(disk: WatchedDisk, file: SimFile) -> SimFile:
             return getattr(file, name)
 
         def read_at(self, byte_position: int, size_bytes: int) -> bytes:
+            if not may_block():
+                raise WouldBlock
             if disk.watched and disk.in_executor:
                 disk.executor_bytes += size_bytes
             elif disk.watched:
@@ -75,7 +78,7 @@ async def far_behind(
 
 
 def _tell_when_it_works(leader: Replica, disk: WatchedDisk) -> None:
-    executor = leader._catch_up._feeder._executor
+    executor = leader.reads._executor
     run = executor.run
 
     def watched(function: Callable[[], object]) -> Any:
@@ -119,8 +122,7 @@ async def test_the_event_loop_reads_nothing_for_a_follower_far_behind() -> None:
     cluster.wire.cut.clear()
     await level(cluster, lost, leader)
     assert disk.executor_bytes > COUNT * SIZE_BYTES
-    # Headers, to find where the logs agree.
-    assert disk.loop_bytes < 10_000
+    assert disk.loop_bytes == 0
     await cluster.close()
 
 

@@ -19,6 +19,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.types import Index, NodeId, Offset, Term
 from sim.disk import SimDisk
 from support.replica_cluster import Cluster, draft, machine_of, values_of
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 from support.waiting import until
 
@@ -132,6 +133,7 @@ async def test_a_start_applies_small_batches_a_few_in_a_turn() -> None:
     config = ReplicationConfig(apply_chunk_bytes=10 * (size_bytes + BATCH_COST_BYTES))
     cluster, _ = await cluster_with(60)
     replica = await restarted(cluster, await after_saves(cluster), config)
+    let_steps_take(0.001)
     turns = [replica.applied_index]
     while turns[-1] < 60:
         await asyncio.sleep(0)

@@ -393,7 +393,7 @@ async def test_a_failed_read_for_a_repair_fences_the_replica() -> None:
     def refuse(index: int, max_bytes: int) -> list[Batch]:
         raise StorageError("the disk does not answer")
 
-    refusing.log.slice = refuse
+    refusing.log.committed_slice = refuse
     report(cluster, node, path)
     await until(lambda: refusing.failure is not None)
     await until(lambda: bool(kept_on(cluster, node)))

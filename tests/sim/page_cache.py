@@ -12,16 +12,6 @@ _EXEMPT = (
     # Key indexes and tables.
     "quorumlog.broker.partition.key",
     "quorumlog.tables.",
-    # Replication and maintenance.
-    "quorumlog.broker.metadata.",
-    "quorumlog.broker.partition.kept_catalogs.",
-    "quorumlog.broker.reconcilers.",
-    "quorumlog.replication.applier.",
-    "quorumlog.replication.catch_up.",
-    "quorumlog.replication.core.",
-    "quorumlog.replication.flush_place.",
-    "quorumlog.replication.space_reserve.",
-    "quorumlog.replication.trimmer.",
 )
 
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.metadata.past_groups import first_new_group, is_durable_here
+from quorumlog.broker.metadata.past_groups import is_durable_here, search_for_first_new_group
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
@@ -54,6 +54,10 @@ def replica_with(log: Log, applied_index: int, **changes: Any) -> Replica:
             core=core, log=log, applied_index=applied_index, pending_state=pending_state
         ),
     )
+
+
+def first_new_group(metadata: MetadataState, replica: Replica) -> int | None:
+    return search_for_first_new_group(metadata, replica)()
 
 
 def applied(bodies: list[bytes]) -> MetadataState:

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.reconcilers.open_partitions import PER_TURN, OpenPartitions
+from quorumlog.broker.reconcilers.open_partitions import OpenPartitions
 from quorumlog.types import NodeId
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 
 NODE = NodeId("n0")
@@ -21,12 +22,13 @@ async def test_a_pass_pauses_and_leaves_out_a_topic_that_is_deleted_meanwhile() 
         result = metadata.apply(command.SerializeToString(), metadata.applied_index + 1)
         assert not result.error, result.message
 
-    topic = pb.CreateTopic(name="t", partitions=3 * PER_TURN, replicas=1, candidates=[NODE])
+    topic = pb.CreateTopic(name="t", partitions=300, replicas=1, candidates=[NODE])
     apply(pb.Command(create_topic=topic))
     replica = SimpleNamespace(failure=None, state_machine=PartitionMachine())
     host = SimpleNamespace(replicas={each.group: replica for _, each in metadata.groups_of(NODE)})
     partitions = OpenPartitions(NODE, host, metadata, lambda: asyncio.sleep(0, result=True))
-    assert len([each async for each in partitions]) == 3 * PER_TURN
+    assert len([each async for each in partitions]) == 300
 
+    let_steps_take(0.00002)
     asyncio.get_running_loop().call_soon(apply, pb.Command(delete_topic=pb.DeleteTopic(name="t")))
-    assert 0 < len([each async for each in partitions]) <= PER_TURN
+    assert 0 < len([each async for each in partitions]) <= 100

@@ -26,12 +26,13 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, NotFound, NotLeader
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.format.batch import join_batches
+from quorumlog.log.format.batch import Batch, join_batches
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 READ_BYTES: Final = 2 * 1024 * 1024
@@ -124,8 +125,11 @@ class LogReading:
         if wants_state and _compaction_of(replica) != NOT_COMPACTED:
             segments, _ = await replica.trimmer.segments_before_damage()
             size_bytes = sum(each.size_bytes for each in segments)
-        read = partial(_read, replica.log, index, replica.applied_index, not wants_state)
-        part = await self._host.executor.run(read)
+        read_batches = None if wants_state else replica.log.committed_slice
+        read = partial(_read, replica.log, index, replica.applied_index, read_batches)
+        # Also from the page cache, because checking this many batches takes too long for a step.
+        part = await replica.reads.in_thread(read)
+        await defer(Work.READ)  # for the caller, which encodes and sends them
         # The state and ``compaction`` are taken after the read, so that they cover the compaction
         # that the batches have been through.
         return replace(
@@ -152,13 +156,13 @@ class LogReading:
             with closing(FollowedLog(host.disk, directory, host.clock, keys)) as followed:
                 log = followed.readable()
                 log.slice(log.start_index, 1)  # loads the first segment, which has the origin
-                part = _read(log, index, log.last_index, not wants_state)
+                part = _read(log, index, log.last_index, None if wants_state else log.slice)
             if not wants_state:
                 return part
             return replace(part, state=load_newest(host.disk, directory, part.last_index).snapshot)
 
         await host.complete_files(group)
-        return await host.executor.run(read)
+        return await host.reads.in_thread(read)
 
 
 def _compaction_of(replica: Replica) -> CompactionState:
@@ -166,14 +170,19 @@ def _compaction_of(replica: Replica) -> CompactionState:
     return machine.compaction if isinstance(machine, PartitionMachine) else NOT_COMPACTED
 
 
-def _read(log: ReadableLog, index: int, last_index: int, wants_batches: bool) -> LogPart:
+def _read(
+    log: ReadableLog,
+    index: int,
+    last_index: int,
+    read_batches: Callable[[int, int], list[Batch]] | None,
+) -> LogPart:
     """Read the batches from ``index`` through at most ``last_index``. Blocks."""
     prev_term = None
     batches = b""
     if log.start_index <= index <= last_index + 1:
         try:
-            if wants_batches and index <= last_index:
-                sliced = log.slice(index, READ_BYTES)
+            if read_batches is not None and index <= last_index:
+                sliced = read_batches(index, READ_BYTES)
                 batches = join_batches(
                     [batch for batch in sliced if batch.header.index <= last_index]
                 )

@@ -9,37 +9,50 @@ The end of the log may contain uncommitted commands. They are included: then a f
 considered old, which is safe. Commands that replace them create groups with their own numbers.
 """
 
+from collections.abc import Callable
+from functools import partial
+
 from quorumlog.broker.metadata.commands import parse_command
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.errors import InvalidArgument, StorageError
+from quorumlog.errors import Closed, IndexOutOfRange, InvalidArgument, StorageError
 from quorumlog.log.format.batch import Kind
+from quorumlog.log.log import Log
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
-def first_new_group(metadata: MetadataState, replica: Replica) -> RaftGroupId | None:
-    """The first group number that this node cannot have opened. Does not change ``metadata``.
+def search_for_first_new_group(
+    metadata: MetadataState, replica: Replica
+) -> Callable[[], RaftGroupId | None]:
+    """A blocking function that finds the first group number that this node cannot have opened. It
+    returns None if the log cannot tell, because it lost data or replaces a log that did.
 
-    Must be called in the turn of the event loop in which group 0 was opened. It reads the batches
-    that are not applied yet from the disk.
-
-    Returns:
-        None if the log cannot tell, because it lost data or replaces a log that did.
+    Must be called in the turn of the event loop in which group 0 was opened. The search may run
+    later: a batch that is truncated by then was never applied.
     """
     log = replica.log
     if replica.core.recovering or replica.pending_state is not None or log.recovery.reason:
-        return None
+        return lambda: None
+    unapplied = range(replica.applied_index + 1, log.next_index)
+    return partial(_next_group_after, metadata.snapshot(), log, unapplied)
+
+
+def _next_group_after(snapshot: bytes, log: Log, indexes: range) -> RaftGroupId | None:
     state = MetadataState()
-    state.restore(metadata.snapshot())
+    state.restore(snapshot)
     try:
-        for batch in log.batches(replica.applied_index + 1):
+        for batch in log.batches(indexes.start):
+            if batch.header.index >= indexes.stop:
+                break
             if batch.header.kind is Kind.COMMAND:
                 parse_command(bytes(batch.body))
                 state.apply(bytes(batch.body), batch.header.index)
     except (InvalidArgument, StorageError):
         # A command of another release, or corruption. Applying the batch will report the error.
         return None
+    except (Closed, IndexOutOfRange):
+        return None  # the log has changed during the search
     return RaftGroupId(state.next_group)
 
 

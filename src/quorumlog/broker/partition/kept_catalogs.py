@@ -23,6 +23,7 @@ from quorumlog.log.format.batch import Kind
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.types import Index, RaftGroupId
 
 _log = get_logger(__name__)
@@ -97,7 +98,7 @@ class KeptCatalogs:
             try:
                 await self._host.complete_files(group)
                 read = partial(self._read, group, kept_until_ms)
-                self.loaded[group] = await self._host.executor.run(read)
+                self.loaded[group] = await self._host.reads.in_thread(read, Work.MAINTENANCE)
             except InvariantViolation:
                 raise
             except (QuorumlogError, OSError) as error:

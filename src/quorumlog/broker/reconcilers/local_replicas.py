@@ -28,7 +28,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.events import Change, PartitionChanged, PartitionRemoved
 from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.metadata.past_groups import first_new_group
+from quorumlog.broker.metadata.past_groups import search_for_first_new_group
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.leaders.first_elections import ROUND_SIZE, FirstElections
@@ -49,6 +49,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger, text_of
+from quorumlog.runtime.scheduler import Work
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -156,8 +157,8 @@ class LocalReplicaReconciler:
         self._failures: dict[RaftGroupId, _Failure] = {}
         self._has_listed_stored = False
         self._listing_error: str | None = None
-        self._first_new: RaftGroupId | None = None
-        """If the group list was lost: the first Raft group that this node certainly never had."""
+        self._find_first_new: Callable[[], RaftGroupId | None] = lambda: None
+        """If the group list was lost: finds the first Raft group that this node never had."""
         self._list_is_complete = False
         """Whether :meth:`complete_group_list` has ended."""
         self._waits_for_disk = False
@@ -263,21 +264,22 @@ class LocalReplicaReconciler:
     def metadata_opened(self, metadata_replica: Replica) -> None:
         """Call this in the turn of the event loop in which the metadata's replica was opened."""
         if not self._host.is_group_list_complete:
-            self._first_new = first_new_group(self._metadata, metadata_replica)
+            self._find_first_new = search_for_first_new_group(self._metadata, metadata_replica)
 
     async def complete_group_list(self, caught_up: Callable[[], Awaitable[object]]) -> None:
         """If the list of this node's groups was lost, determine which groups are certainly new.
 
         These are the groups that the metadata's log had not created when this node started. If the
-        log does not show that (:func:`first_new_group`), they are the groups that are created after
+        log does not show that (``past_groups.py``), they are the groups that are created after
         ``caught_up`` returns. Until the result is written, groups that this node may have had are
         not opened. Afterwards the host reports them as damaged.
         """
         if await self._host.has_incomplete_group_list():
-            if self._first_new is None:
+            first_new = await self._host.reads.in_thread(self._find_first_new, Work.MAINTENANCE)
+            if first_new is None:
                 await caught_up()
-                self._first_new = RaftGroupId(self._metadata.next_group)
-            await self._write_first_new(self._first_new)
+                first_new = RaftGroupId(self._metadata.next_group)
+            await self._write_first_new(first_new)
         self._list_is_complete = True
         self._requeue()
 

@@ -7,10 +7,9 @@ the topic's settings, which may be old. So a reconciler collects its decisions a
 and :meth:`OpenPartitions.propose_confirmed` proposes those that still hold.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
@@ -28,10 +27,8 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import NodeId, RaftGroupId
-
-PER_TURN: Final = 100
-"""Partitions that are looked at before other tasks may run. Each takes about 20 microseconds."""
 
 _log = get_logger(__name__)
 
@@ -165,13 +162,12 @@ class _Pass(AsyncIterator[OpenPartition]):
     def __init__(
         self, groups: Sequence[RaftGroupId], find: Callable[[RaftGroupId], OpenPartition | None]
     ) -> None:
-        self._numbered = enumerate(groups, 1)
+        self._groups = iter(groups)
         self._find = find
 
     async def __anext__(self) -> OpenPartition:
-        for number, group in self._numbered:
-            if number % PER_TURN == 0:
-                await asyncio.sleep(0)
+        for group in self._groups:
+            await defer_if_long(Work.MAINTENANCE)
             partition = self._find(group)
             if partition is not None:
                 return partition

@@ -12,7 +12,6 @@ bytes. An interval has 5 s, and 60 are kept. A topic is identified by the Raft g
 partition, and its series counts only the traffic at this node.
 """
 
-import asyncio
 from array import array
 from collections.abc import Mapping
 from dataclasses import replace
@@ -24,10 +23,9 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Counts
 from quorumlog.broker.reports.usage import INTERVAL_S, KEPT_INTERVALS, WIDTH, Usage
 from quorumlog.ports import Clock
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import RaftGroupId
 
-_PER_TURN: Final = 1000
-"""Replicas or topics that are looked at before other tasks may run."""
 _STALE_S: Final = 3 * INTERVAL_S
 """Older measurements are not reported."""
 _KEPT: Final = KEPT_INTERVALS * WIDTH
@@ -79,9 +77,8 @@ class RateMeter:
         self._measured_at_s = now_s
         counted = await self._take_counts()
         topics: dict[RaftGroupId, array[float]] = {}
-        for number, topic in enumerate(self._topics.keys() | counted.keys(), 1):
-            if number % _PER_TURN == 0:
-                await asyncio.sleep(0)
+        for topic in self._topics.keys() | counted.keys():
+            await defer_if_long(Work.MAINTENANCE)
             before = self._topics.get(topic, array("f"))
             series = _continued(before, counted.get(topic, _IDLE), elapsed_s)
             # A series of zeros is dropped, so idle and deleted topics take no memory.
@@ -98,9 +95,8 @@ class RateMeter:
         metadata = self._metadata
         counted: dict[RaftGroupId, Counts] = {}
         # A copy, because partitions can be opened and closed while other tasks run.
-        for number, (group, machine) in enumerate([*self._machines.items()], 1):
-            if number % _PER_TURN == 0:
-                await asyncio.sleep(0)
+        for group, machine in [*self._machines.items()]:
+            await defer_if_long(Work.MAINTENANCE)
             # The name keeps this reading apart from that of the metrics.
             counts = machine.traffic.take("rates")
             if counts and metadata.group(group) is not None:

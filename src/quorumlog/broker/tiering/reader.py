@@ -50,6 +50,7 @@ from quorumlog.broker.tiering.storage import MAX_DOWNLOADS, ObjectStorage
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Index, Offset, Term
 
@@ -292,7 +293,7 @@ class BucketReader:
         for page in catalog.pages:
             for each in await self.objects_in(catalog, page):
                 yield each
-            await asyncio.sleep(0)  # thousands of cached pages would hold up the event loop
+            await defer_if_long(Work.MAINTENANCE)  # thousands of pages may be cached
 
     async def objects_in(self, catalog: Catalog, page: int) -> list[ListedObject]:
         """The objects of one of ``catalog.pages`` that may not be removed yet."""

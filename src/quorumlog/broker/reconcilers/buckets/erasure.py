@@ -60,6 +60,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import Tasks, for_each
 from quorumlog.types import Index, Offset, RaftGroupId
 
@@ -377,10 +378,10 @@ class _Leader:
         log = self._replica.log
         if catalog.has_records and index < catalog.recent[-1].next_index:
             return await self._reader.batches_from(catalog, index)
-        read = partial(log.slice, max(index, log.start_index), _READ_BYTES)
+        read = partial(log.committed_slice, max(index, log.start_index), _READ_BYTES)
         # A transaction may have begun just before the topic got its key index.
         aborted = self._partition.machine.transactions.aborted
-        batches = await self._context.host.executor.run(read)
+        batches = await self._replica.reads.in_thread(read, Work.MAINTENANCE)
         return batches if aborted is None else without_aborted(batches, aborted)
 
     async def _are_members_clean(self, offset: Offset) -> bool:

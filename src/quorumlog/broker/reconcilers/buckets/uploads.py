@@ -69,6 +69,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import Tasks, together
 from quorumlog.types import Index, Offset, RaftGroupId
 
@@ -436,7 +437,9 @@ class UploadReconciler:
         aborted = machine.transactions.aborted
         before = machine.catalog
         start = log.start_offset
-        index, offset = log.index_of_offset(start), start  # where the next object begins
+        # Where the next object begins.
+        index = await replica.read(partial(log.index_of_offset, start), Work.MAINTENANCE)
+        offset = start
         if before is not None and before.recent[-1].next_offset == start:
             # The commands between two objects belong to the history too.
             index = max(before.recent[-1].next_index, log.start_index)
@@ -483,7 +486,7 @@ class UploadReconciler:
         """
         await self._slots.acquire()
         try:
-            data, extent = await self._host.executor.run(encode)
+            data, extent = await self._host.reads.in_thread(encode, Work.MAINTENANCE)
             after = catalog.with_object(folder, extent)
             name = after.object_name(catalog.next_number, extent)
             upload = uploads.create_task(self._storage.put(name, data))

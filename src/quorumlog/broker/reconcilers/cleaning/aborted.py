@@ -24,10 +24,10 @@ from quorumlog.broker.partition.uploaded import stable_offset_of
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.log import Log
-from quorumlog.ports import Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.types import NodeId, Offset
 
 if TYPE_CHECKING:
@@ -136,8 +136,7 @@ class LastRecords:
 
     It reads the log backwards, and only as far as it has not before."""
 
-    def __init__(self, executor: Executor) -> None:
-        self._executor = executor
+    def __init__(self) -> None:
         self._known: WeakKeyDictionary[Replica, _LastRecord] = WeakKeyDictionary()
 
     async def offset_in(self, replica: Replica, aborted: "AbortedRanges") -> Offset:
@@ -147,7 +146,7 @@ class LastRecords:
         offsets = range(max(known.end, replica.log.start_offset), stable_offset_of(replica))
         if offsets:
             search = partial(_last_committed, replica.log, aborted, offsets)
-            found = await self._executor.run(search)
+            found = await replica.reads.in_thread(search, Work.MAINTENANCE)
             known = _LastRecord(offsets.stop, known.offset if found is None else found)
             self._known[replica] = known
         return known.offset

@@ -38,6 +38,7 @@ from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.cleaning.retention import BUSY_INTERVAL_S
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.tiering.objects import Extent
+from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
 from quorumlog.log.cleaning.retention import SegmentExtent
 from quorumlog.log.format.batch import Draft
@@ -46,6 +47,7 @@ from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work
 from quorumlog.types import NodeId, Offset, RaftGroupId
 
 if TYPE_CHECKING:
@@ -114,7 +116,7 @@ class CompactionReconciler:
     def _last_records(self) -> "LastRecords":
         from quorumlog.broker.reconcilers.cleaning.aborted import LastRecords
 
-        return LastRecords(self._host.executor)
+        return LastRecords()
 
     def purge_waits_for(self, replica: Replica) -> Sequence[NodeId]:
         """At the leader: the members that hold up the purge of aborted batches, if any."""
@@ -162,18 +164,18 @@ class CompactionReconciler:
         segments, _ = await partition.replica.trimmer.segments_before_damage()
         state = partition.machine.compaction
         if partition.config.cleanup == SCAVENGE:
-            return self._advance(partition, segments)
+            return await self._advance(partition, segments)
         if state.scavenged_to:
             return False  # this node has not applied the change of the setting yet
         if state.horizon_offset > state.tombstones_before:
             has_stepped = await self._release_tombstones(partition)
         else:
             has_stepped = await self._set_horizon(partition, segments)
-        return has_stepped or self._advance(partition, segments)
+        return has_stepped or await self._advance(partition, segments)
 
     # -- records -------------------------------------------------------------------------------
 
-    def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
+    async def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
         """Let the replicas compact more records, if that is due. Returns whether it took a step.
 
         It is due if ``MIN_DIRTY_RATIO`` is reached, or if the first record that was never compacted
@@ -188,9 +190,14 @@ class CompactionReconciler:
         if first >= end or not replica.serving:
             return False
         parts = self._sealed_parts(partition, segments)
+        term = replica.core.term
+        first_ms = await _timestamp_at(replica, parts, first)
+        is_same = replica.core.term == term and partition.machine.compaction == state
+        if first_ms is None or not (is_same and replica.serving):
+            return False
         max_lag_s = _seconds(config.max_compaction_lag_ms)
         exceeds_max_lag = self._ages.is_older(replica, "max lag", max_lag_s)
-        is_late = exceeds_max_lag(_Records(Offset(first + 1), _timestamp_at(replica, parts, first)))
+        is_late = exceeds_max_lag(_Records(Offset(first + 1), first_ms))
         if is_late and replica.log.active_base_offset <= first:
             # Only sealed segments are compacted, so seal the one with the late record.
             replica.trimmer.roll()
@@ -318,12 +325,22 @@ def _seconds(setting_ms: int) -> float | None:
     return None if setting_ms == UNSET else setting_ms / 1000
 
 
-def _timestamp_at(replica: Replica, parts: Sequence[SegmentExtent], offset: int) -> int:
-    """The time of the batch with ``offset``; for a record in the bucket, of the end of its part."""
+async def _timestamp_at(
+    replica: Replica, parts: Sequence[SegmentExtent], offset: int
+) -> int | None:
+    """The time of the batch with ``offset``; for a record in the bucket, of the end of its part.
+    None: the record has left the log during the read."""
     log = replica.log
     if offset < log.start_offset:
         return next(each.last_timestamp_ms for each in parts if each.next_offset > offset)
-    return next(log.headers(log.index_of_offset(offset))).timestamp_ms
+
+    def read() -> int:
+        return next(log.headers(log.index_of_offset(offset))).timestamp_ms
+
+    try:
+        return await replica.read(read, Work.MAINTENANCE)
+    except (OffsetOutOfRange, IndexOutOfRange):
+        return None
 
 
 def _dirty_ratio(segments: Sequence[SegmentExtent], first: int) -> float:

@@ -14,7 +14,6 @@ The *preferred leader* is the first replica of a partition, so changing it copie
 A node is *active* unless an operator drains or removes it. Only active nodes get replicas.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -34,6 +33,7 @@ from quorumlog.ports import Clock, MemberState
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import NodeId, RaftGroupId
 
 MAX_COPYING: Final = 4
@@ -142,7 +142,7 @@ class BalanceReconciler:
                 next(steps)
             except StopIteration as end:
                 return Plan(end.value)
-            await asyncio.sleep(0)
+            await defer(Work.MAINTENANCE)
 
     async def reconcile(self) -> float | None:
         """Begin the next reassignments. Raises what proposing raises.
