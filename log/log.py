@@ -399,6 +399,11 @@ class Log(ReadableLog):
         """
         self._flusher.check_open_segment()
 
+    def check_from_cache(self) -> bool:
+        """Do that check without a disk read, if the next flush would have to do it. False: it is
+        left to the flush, which must then not run in an event loop."""
+        return self._flusher.check_from_cache()
+
     def watch_sealed_segments(self, on_missing: Callable[[IncompleteLog], None]) -> None:
         """Let flushes look for missing segments from time to time, for an owner without a timer.
         ``on_missing`` is called on the flushing thread, once for each."""

@@ -90,6 +90,15 @@ class Flusher:
             self._state.check_usable()
             self._guarded(Presence.check, self.presence)
 
+    def check_from_cache(self) -> bool:
+        """See :meth:`quorumlog.log.log.Log.check_from_cache`."""
+        if self._state.clock.monotonic_s() < self.presence.due_s:
+            return True
+        if self._lock.locked():
+            return False
+        with self._lock:
+            return self.presence.check_from_cache()
+
     def abandon(self) -> None:
         """See :meth:`quorumlog.log.log.Log.abandon`."""
         with self._lock:

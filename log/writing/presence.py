@@ -10,6 +10,7 @@ created, and never into a directory that has taken the place of its own.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import IncompleteLog
@@ -18,6 +19,7 @@ from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Disk
+from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.signal_handlers import IgnoredOSErrors
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -63,6 +65,16 @@ class Presence:
         if now_s >= self._sealed_due_s:
             self._sealed_due_s = now_s + SEALED_INTERVAL_S
             self.check_sealed()
+
+    def check_from_cache(self) -> bool:
+        """Whether the page cache shows that the segment is in place. That counts as a check."""
+        writer = self._writer
+        with suppress(WouldBlock), IgnoredOSErrors():
+            is_same_file = self._disk.identity_of(writer.path) == writer.identity
+            if is_same_file and not cached(self._is_emptied):
+                self.due_s = self._state.clock.monotonic_s() + CHECK_INTERVAL_S
+                return True
+        return False
 
     def before_close(self) -> None:
         """Put the segment back if it was deleted. Another loss is no error here, because programs
