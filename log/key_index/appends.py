@@ -24,7 +24,9 @@ log, by which Raft removes batches that were never committed.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -44,6 +46,11 @@ from quorumlog.types import ABSENT, ExpectedVersions, Index, KeySpan, KeyState, 
 DEFAULT_MAX_GAP: Final = 10_000
 
 _READ_BYTES: Final = 1 << 20
+
+_RECORDS_PER_BATCH: Final = 8
+"""To read a batch takes as long as to add this number of records."""
+_DROPS_PER_RECORD: Final = 8
+"""To add a record takes as long as to drop this number."""
 
 _MAX_OLDEST_KEYS: Final = 2048
 _MAX_OLDEST_KEY_BYTES: Final = 128
@@ -135,6 +142,15 @@ class KeyedAppends:
         """About how many records are in memory here, until the index has them."""
         return self._log.end_offset - self._first_offset if self._batches else 0
 
+    def backlog(self) -> int:
+        """About how much work the next call has with earlier batches, in records to add."""
+        covered_index = self._index.covered_index
+        dropped = self.held_records if covered_index != self._released_index else 0
+        first = max(self._known_index, covered_index) + 1
+        batches = self._log.next_index - first
+        added = self._log.size_from(first)[0] if batches > 0 else 0
+        return added + batches * _RECORDS_PER_BATCH + dropped // _DROPS_PER_RECORD
+
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
         """Check the conditions, and add the versions. Append the result before the next call, or
         not at all.
@@ -175,7 +191,8 @@ class KeyedAppends:
         """Note that ``batch`` was appended. Without this call, the next ``prepare`` reads it from
         the log."""
         if self._known_index == batch.header.index - 1:
-            self._add(batch)
+            with suppress(IndexBehind):
+                self._add(batch)
 
     def versions_of(self, batch: Batch) -> tuple[Sequence[KeyedRecord], Sequence[int]]:
         """As :func:`versions_of`, but a batch that is known here is not parsed again."""
@@ -187,10 +204,11 @@ class KeyedAppends:
                 return records, versions
         return versions_of(batch)
 
-    def entries(
+    def query(
         self, key: bytes, version: int, limit: int, offsets: range, *, reverse: bool
-    ) -> Sequence[Entry] | None:
-        """As :meth:`KeyIndex.entries`, including the batches that the index lacks.
+    ) -> Callable[[], Sequence[Entry]] | None:
+        """A call of :meth:`KeyIndex.entries` that includes the batches which the index lacks now.
+        Any thread may make it later. It is right unless ``KeyIndex.deletions`` has changed by then.
 
         The result is joined from two sources. Suppose that a key has these records::
 
@@ -212,11 +230,22 @@ class KeyedAppends:
         """
         self._found.clear()
         self._follow_log()
-        index = self._index
-        recent = self._entries.get(key)
+        recent = self._entries.get(key, [])
         is_truncation_pending = self._truncated_index > self._released_index
         if is_truncation_pending or (recent and recent[0].is_tombstone):
             return None
+        return partial(self._joined, recent[:], key, version, limit, offsets, reverse)
+
+    def _joined(
+        self,
+        recent: list[Entry],
+        key: bytes,
+        version: int,
+        limit: int,
+        offsets: range,
+        reverse: bool,
+    ) -> Sequence[Entry]:
+        index = self._index
         if not recent:
             return index.entries(key, version, limit, reverse=reverse, min_offset=offsets.start)
 
@@ -287,16 +316,27 @@ class KeyedAppends:
                 _, records, versions = prepared
             else:
                 records, versions = versions_of(batch)
+            assigned = versions or self._counted_versions(header, records)
             if not self._batches:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
-            # A batch that was appended while the index was far behind has no versions of its own.
-            self._add_records(header.base_offset, records, versions or self._next_versions(records))
+            self._add_records(header.base_offset, records, assigned)
             self._found.clear()
         elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
             self._truncated_index = header.index
         # A gap, which replaces batches that compaction has removed, covers several indexes.
         self._known_index = Index(header.index + header.index_count - 1)
+
+    def _counted_versions(
+        self, header: BatchHeader, records: Sequence[KeyedRecord]
+    ) -> tuple[int, ...]:
+        """The versions of a batch that has none, because the index was far behind at its append."""
+        versions = self._next_versions(records)
+        if any(each and each.offset >= header.base_offset for each in self._found.values()):
+            # Another thread has just added the batch to the index, so its records counted twice.
+            self.reset()
+            raise IndexBehind
+        return versions
 
     def _add_records(
         self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]

@@ -116,7 +116,10 @@ class BufferedKeyStore:
         if not oldest and not first_version:
             if not self._filter.may_have(key):
                 return []
-            return self._store.entries(key, start_offset, version, limit, reverse=reverse)
+            stored = self._store.entries(key, start_offset, version, limit, reverse=reverse)
+            if not stored and (reverse or version == 0):
+                self._filter.missed()
+            return stored
         # Of the other store, only the versions from `first_version` up to the oldest one in memory
         # count. Lower ones are deleted, and higher ones are duplicates or were replaced.
         newer = recent.store.entries(key, start_offset, version, limit, reverse=reverse)

@@ -30,6 +30,7 @@ from typing import Final, Protocol
 
 from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, Kind
+from quorumlog.log.key_index.entry_cache import EntryCache
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
@@ -90,14 +91,24 @@ class KeyIndex:
     Attributes:
         deletions: increases after each change that may have removed entries, and before
             ``covered_index`` includes that change. A caller that caches entries empties its cache
-            when this number changes.
+            when this number changes. It also increases before a tombstone or truncation is written.
+        discards: increases before the store is cleared. A query during which this number changes
+            may have missed entries.
     """
 
     def __init__(
-        self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
+        self,
+        log: ReadableLog,
+        store: KeyStore,
+        older: OlderRecords | None = None,
+        *,
+        caches: bool = False,
     ) -> None:
-        """The owner passes the batches of ``older`` to :meth:`add_older`."""
-        self.deletions = 0
+        """The owner passes the batches of ``older`` to :meth:`add_older`. With ``caches``,
+        queries use an :class:`EntryCache`."""
+        self.deletions = self.discards = 0
+        self._cache = EntryCache(store) if caches else None
+        self._entries = self._cache or store
         self._log = log
         self._older = older
         self._start: ReadableLog | OlderRecords = older or log
@@ -144,12 +155,18 @@ class KeyIndex:
         _log.warning("key_index_discarded", error=cause)
         self._covered = NOTHING_COVERED
         self._missed_through = Index(0)
+        self.discards += 1
         try:
             self._store.clear()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
         finally:
-            self.deletions += 1
+            self._note_removal()
+
+    def _note_removal(self) -> None:
+        if self._cache is not None:
+            self._cache.clear()
+        self.deletions += 1
 
     @property
     def covered_index(self) -> Index:
@@ -230,8 +247,15 @@ class KeyIndex:
             self._add(batch, parse, changes, newest_versions)
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
+            deletes = changes.first_versions or any(
+                each.is_tombstone for _, each in changes.entries
+            )
+            if deletes:
+                self.deletions += 1
             self._store.write(changes, covered)
-            if changes.first_versions or any(entry.is_tombstone for _, entry in changes.entries):
+            if self._cache is not None:
+                self._cache.add(changes)
+            if deletes:
                 self.deletions += 1
             self._covered = covered
 
@@ -316,7 +340,7 @@ class KeyIndex:
                         removals.record_ids.append((record.record_id, offset))
         with self._advancing:
             self._store.forget_compacted(removals)
-            self.deletions += 1
+            self._note_removal()
 
     def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
         """Forget the id of a record that was erased from ``older``. Blocks. Raises as
@@ -342,11 +366,12 @@ class KeyIndex:
 
     def newest(self, key: bytes) -> Entry | None:
         """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
-        return self._store.newest(key, self.start_offset)
+        return self._entries.newest(key, self.start_offset)
 
     def is_present(self, key: bytes) -> bool:
         """Whether the newest record of ``key`` has a value."""
-        newest = self.newest(key)
+        # Not through the cache, in which a list of all keys would replace those that are in use.
+        newest = self._store.newest(key, self.start_offset)
         return newest is not None and not newest.is_tombstone
 
     def entries(
@@ -356,7 +381,7 @@ class KeyIndex:
         ``version``, newest first. Without those before ``min_offset``. The oldest one may be a
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self.start_offset)
-        return self._store.entries(key, start_offset, version, limit, reverse=reverse)
+        return self._entries.entries(key, start_offset, version, limit, reverse=reverse)
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before ``before_version``, except its

@@ -6,7 +6,7 @@ without a stored version is read with the version -1. Clients, nodes and embedde
 module in two ways:
 
 - To read a log in order, :class:`EncodedRecords` takes whole pages (``format/page.py``).
-- To read one key, :func:`read_entries` and :func:`read_page` take entries of the key index, and
+- To read one key, :func:`read_entries` and :class:`PageReader` take entries of the key index, and
   pick single records out of their batches.
 
 Both leave each record as bytes until it is needed, because parsing is the expensive step. After
@@ -55,6 +55,10 @@ EncodedRecord = tuple[bytes, int, int, int]
 _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 """A page also ends when the batches of its records have this size. A thousand small records in as
 many large batches would take longer than a client waits."""
+
+_STEP_BATCHES: Final = 16
+_STEP_BYTES: Final = 256 * 1024
+"""One step of a :class:`PageReader` ends at either limit."""
 
 _NO_VERSION: Final = -1
 
@@ -285,37 +289,50 @@ def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[Ver
             yield decoded(*record)
 
 
-def read_page(
-    find: Callable[[int], Batch], entries: Sequence["Entry"]
-) -> tuple[list[EncodedRecord], int]:
-    """As :func:`read_entries`, for one response: the records of the first entries, and the number
-    of those entries. ``find`` returns the batch with an offset.
+class PageReader:
+    """As :func:`read_entries`, for one response and in steps.
 
-    The number includes the entries whose records compaction has removed. So a page can be empty,
-    and the caller continues after that number of entries."""
-    records: list[EncodedRecord] = []
-    size_bytes = count = 0
-    for record, parsed_bytes in _stored(find, entries):
-        count += 1
-        if record is not None:
-            records.append(record)
-            size_bytes += len(record[0])
-        if size_bytes >= PAGE_BYTES or parsed_bytes >= _MAX_PARSED_BYTES:
-            break
-    return records, count
+    Attributes:
+        records: those of the first ``count`` entries.
+        count: includes the entries whose records compaction has removed. So a page can be empty,
+            and the caller continues after that number of entries.
+    """
+
+    def __init__(self, entries: Sequence["Entry"]) -> None:
+        self.records: list[EncodedRecord] = []
+        self.count = 0
+        self._entries = entries
+        self._size_bytes = self._parsed_bytes = 0
+
+    def read_some(self, find: Callable[[int], Batch]) -> bool:
+        """Add the records of a few batches, and return whether the page is complete. ``find``
+        returns the batch with an offset. If it raises, the next call continues at that batch."""
+        parsed_before = self._parsed_bytes
+        for record, parsed_bytes in _stored(find, self._entries[self.count :], is_step=True):
+            self.count += 1
+            self._parsed_bytes = parsed_before + parsed_bytes
+            if record is not None:
+                self.records.append(record)
+                self._size_bytes += len(record[0])
+            if self._size_bytes >= PAGE_BYTES or self._parsed_bytes >= _MAX_PARSED_BYTES:
+                return True
+        return self.count == len(self._entries)
 
 
 def _stored(
-    find: Callable[[int], Batch], entries: Sequence["Entry"]
+    find: Callable[[int], Batch], entries: Sequence["Entry"], *, is_step: bool = False
 ) -> Iterator[tuple[EncodedRecord | None, int]]:
     """For each entry: its record, or None if compaction has removed it, and the size of all batches
-    that were read so far."""
+    that were read so far. With ``is_step``, it ends after a few batches."""
     records: Sequence[bytes] = ()
     deltas: Sequence[int] = ()
-    begin = end = timestamp_ms = parsed_bytes = 0
+    begin = end = timestamp_ms = parsed_bytes = batches = 0
     for version, offset, _ in entries:
         # The batch that was read last has the offsets `[begin, end)`.
         if not begin <= offset < end:
+            if is_step and (batches == _STEP_BATCHES or parsed_bytes >= _STEP_BYTES):
+                return
+            batches += 1
             batch = find(offset)
             header = batch.header
             begin = header.base_offset

@@ -45,6 +45,7 @@ from quorumlog.log.key_index.store import (
     Entry,
     Removals,
 )
+from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
@@ -140,7 +141,7 @@ class SqliteKeyStore:
         self._writes = 0
         self._unused_ids = _UnusedIds(0, b"", b"")
         """The gap between stored ids that ``offset_of`` has found last. Most ids begin with the
-        time, so the next new ids are in the same gap, and need no query until the next write."""
+        time, so the next new ids are in the same gap, and need no query."""
         try:
             self._ensure_open()
         except DamagedIndex:
@@ -218,6 +219,8 @@ class SqliteKeyStore:
 
     def _rows(self, query: str, *parameters: Any) -> list[Any]:
         """Run a query, and return all its rows. Opens the file if it is closed."""
+        if not may_block():
+            raise WouldBlock  # SQLite cannot tell whether it will need the disk
         # Not ``_errors``, which takes a quarter of the time of a query.
         try:
             while True:
@@ -319,7 +322,16 @@ class SqliteKeyStore:
             writer.execute("DELETE FROM covered")
             writer.execute("INSERT INTO covered VALUES (?, ?)", covered)
         # After the commit, because a query during the transaction does not see its ids.
+        self._count_write([record_id for record_id, _ in changes.record_ids])
+
+    def _count_write(self, record_ids: Sequence[bytes]) -> None:
+        """Keep the part of the unused range that is above the ids of this write."""
+        writes, begin, end = self._unused_ids
         self._writes += 1
+        if writes + 1 == self._writes:
+            below_end = [each for each in record_ids if end is None or each < end]
+            above = max(below_end, default=b"") + b"\0"
+            self._unused_ids = _UnusedIds(self._writes, max(begin, above), end)
 
     def forget_compacted(self, removals: Removals) -> None:
         ends = [

@@ -91,7 +91,8 @@ class KeyStore(Protocol):
     none of the later calls either. It need not be durable when it returns.
 
     All methods raise DamagedIndex. If the cause is outside of the store, as a full disk is, they
-    raise StorageError instead: the store is intact, and the call has changed nothing.
+    raise StorageError instead: the store is intact, and the call has changed nothing. Within
+    ``cached_reads.cached``, a query raises WouldBlock unless memory has the answer.
     """
 
     def covered(self) -> Covered:

@@ -4,15 +4,38 @@ import random
 from collections.abc import Mapping, Sequence
 
 from quorumlog.log.key_index.store import Changes, Covered, MemoryKeyStore
+from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import RaftGroupId
 
 
+def _check_may_block() -> None:
+    if not may_block():
+        raise WouldBlock
+
+
 class _Store(MemoryKeyStore):
-    """A store that remembers its transactions, because a power cut loses the last ones."""
+    """A store that remembers its transactions, because a power cut loses the last ones. As
+    with SQLite, each query needs a thread."""
 
     def __init__(self) -> None:
         super().__init__()
         self._transactions: list[tuple[Changes, Covered]] = []
+
+    def newest(self, *arguments):
+        _check_may_block()
+        return super().newest(*arguments)
+
+    def entries(self, *arguments, **options):
+        _check_may_block()
+        return super().entries(*arguments, **options)
+
+    def keys(self, *arguments):
+        _check_may_block()
+        return super().keys(*arguments)
+
+    def offset_of(self, *arguments):
+        _check_may_block()
+        return super().offset_of(*arguments)
 
     def write(self, changes: Changes, covered: Covered) -> None:
         self._transactions.append((changes, covered))

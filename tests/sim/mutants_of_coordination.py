@@ -152,10 +152,10 @@ def _fence_deleted_with_key(fencing_token: Any) -> Any:
 
 
 def _gap_skipped(read: Any) -> Any:
-    def mutant(self: Events, revision: int) -> Any:
+    async def mutant(self: Events, revision: int) -> Any:
         """A watch continues after the changes that compaction has removed."""
         try:
-            return read(self, revision)
+            return await read(self, revision)
         except RevisionCompacted as error:
             return [], error.resume_revision - 1
 

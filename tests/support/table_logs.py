@@ -9,6 +9,7 @@ from quorumlog.errors import NotLeader, QuorumlogError
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.replication.watermark import Watermark
+from quorumlog.runtime.scheduler import Work
 from quorumlog.tables.rows import StoredRow
 from quorumlog.tables.server import TableServer
 from quorumlog.tables.state import TableState
@@ -37,7 +38,7 @@ class ListLog:
     def appended_end(self) -> int:
         return self._held[-1][0].header.next_offset if self._held else self.end
 
-    def read(self, offset: int, max_bytes: int) -> tuple[list[Batch], int]:
+    async def read(self, offset: int, max_bytes: int, work: Work) -> tuple[list[Batch], int]:
         batch = next(each for each in self.batches if each.header.next_offset > offset)
         return [batch], batch.header.next_offset
 

@@ -27,8 +27,10 @@ from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState
+from quorumlog.broker.partition.key_lookups import LookupNeeded
 from quorumlog.broker.partition.keyed_records import KeyedRecordHandler
 from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
+from quorumlog.broker.partition.produce_queues import ProduceQueues
 from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.partition.transactions import Confirmation
@@ -149,6 +151,7 @@ class Broker:
         self._metadata.on_change(lambda _: self._topics.clear())
         self._client_state = ClientStateHandler(self.led)
         self._key_indexes = controller.key_indexes
+        self._produce_queues = ProduceQueues()
         self._keyed_records = KeyedRecordHandler(
             lead=self.led,
             indexes=self._key_indexes,
@@ -249,9 +252,22 @@ class Broker:
             UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader, Overloaded, DiskFull,
             LogFenced, DuplicateSequence, ProducerFenced, StaleFencingToken.
         The future raises:
-            OutcomeUnknown, NotLeader, OutOfOrderSequence.
+            OutcomeUnknown, NotLeader, OutOfOrderSequence. Also the errors above, if the batch had
+            to wait for a key index.
         """
         led = self.led(topic, partition, topic_id)
+        if led.group not in self._key_indexes and led.group not in self._produce_queues.waiting:
+            return self._produce(led, draft, fencing_token)
+        topic_id = topic_id or self.metadata.topic_id(topic)
+        return self._produce_queues.submit(
+            led.group,
+            lambda: self._produce(self.led(topic, partition, topic_id), draft, fencing_token),
+            len(draft.body),
+        )
+
+    def _produce(
+        self, led: LedPartition, draft: Draft, fencing_token: int
+    ) -> "asyncio.Future[ProduceAck]":
         # A batch that begins where the last one has ended cannot have been sent before. One that
         # begins at 0 may be of an old epoch.
         next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
@@ -265,14 +281,15 @@ class Broker:
         self, topic: str, partition: int, draft: Draft
     ) -> "asyncio.Future[ProduceAck]":
         """As :meth:`produce`, with Kafka's rules for sequence numbers: they wrap around, and a
-        producer that the partition does not know can begin at any of them."""
+        producer that the partition does not know can begin at any of them. Raises LookupNeeded
+        instead of waiting for a key index."""
         led = self.led(topic, partition)
         next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
         # A batch of an unknown producer, or the next one of a known producer, is no repetition.
         if next_sequence is None or next_sequence == draft.sequence != 0:
             return self._append_records(led, draft, 0)
         sequence = unwrapped(draft.sequence, next_sequence)
-        return self.produce(topic, partition, replace(draft, sequence=sequence))
+        return self._produce(led, replace(draft, sequence=sequence), 0)
 
     def produce_in_transaction(
         self, topic: str, partition: int, draft: Draft, confirmation: Confirmation | None = None
@@ -388,7 +405,11 @@ class Broker:
             transactions = led.machine.transactions
             has_open = transactions.is_used and (transactions.open or transactions.latest.open)
             if outcome is None and not has_open and led.replica.log.end_offset == expected_end:
-                outcome = self._append_records(led, draft, fencing_token)
+                try:
+                    outcome = self._append_records(led, draft, fencing_token)
+                except LookupNeeded as lookup:
+                    await lookup.wait()
+                    continue
             if outcome is not None:
                 return await outcome
             # A deposed leader that does not know of its successor may know an old end of the log.
@@ -445,7 +466,8 @@ class Broker:
         return done
 
     def _with_versions(self, led: LedPartition, draft: Draft) -> Draft:
-        """Add the versions of the records, for a partition that has a key index."""
+        """Add the versions of the records, for a partition that has a key index. Raises
+        LookupNeeded."""
         index = self._key_indexes[led.group]
         if index.replica is not led.replica:
             return draft

@@ -25,11 +25,13 @@ import asyncio
 import zlib
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from quorumlog.broker.metadata.events import Change, PartitionAdded, TopicChanged, TopicRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
+from quorumlog.broker.partition.key_lookups import after_lookups
 from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.values import At, Fetch, Latest, ProduceAck, Since, Start
@@ -492,12 +494,20 @@ class NodeTables:
         Raises what :meth:`table` and :meth:`Broker.produce` raise.
         """
         first = request.parts[0]
-        led = self._lead(first.topic, first.partition, TopicId(first.topic_id))
+        self._lead(first.topic, first.partition, TopicId(first.topic_id))
         self._check_kind(first)
         if first.changes:
             server = await self.served(first.topic, TopicId(first.topic_id))
             await server.deliver(request)
             return
+        outcome = await after_lookups(partial(self._append_parts, request))
+        if outcome is not None:
+            await shielded(outcome)
+
+    def _append_parts(self, request: pb.DeliverRequest) -> "asyncio.Future[Any] | None":
+        """Append the records that their topic does not have yet. None: all are committed."""
+        first = request.parts[0]
+        led = self._lead(first.topic, first.partition, TopicId(first.topic_id))
         name = delivery_checkpoint(request.source)
         last = request.revisions[-1]
         # The latest state includes appends that are not committed yet.
@@ -509,9 +519,10 @@ class NodeTables:
         if body.records:
             body.DiscardUnknownFields()
             draft = Draft.of(body.SerializeToString(deterministic=True), len(body.records))
-            await shielded(self._append_moving(led, draft, CheckpointMove(name, delivered, last)))
-        elif led.machine.client_state.checkpoints.get(name, 0) < last:
+            return self._append_moving(led, draft, CheckpointMove(name, delivered, last))
+        if led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
+        return None
 
 
 def _no_table(name: str, advice: str) -> InvalidArgument:

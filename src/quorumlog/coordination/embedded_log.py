@@ -10,6 +10,7 @@ closed.
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from quorumlog.embedded.commit import Ticket
@@ -25,6 +26,8 @@ from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.ports import Executor
 from quorumlog.replication.watermark import Watermark
+from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.runtime.scheduler import Work
 from quorumlog.tables.rows import committed_batches
 
 
@@ -42,6 +45,7 @@ class EmbeddedTableLog:
         self.term = 1
         self._log = log
         self._executor = executor
+        self._reads = DiskReads(executor)
         self._committed = Watermark(log.end_offset)
         self.appended_end = log.end_offset
         self._waiting: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
@@ -58,8 +62,9 @@ class EmbeddedTableLog:
     def compacted_to(self) -> int:
         return clean_point_of(self._log._source.segments())
 
-    def read(self, offset: int, max_bytes: int) -> tuple[Sequence[Batch], int]:
-        return committed_batches(self._log._source, offset, max_bytes, self.end)
+    async def read(self, offset: int, max_bytes: int, work: Work) -> tuple[Sequence[Batch], int]:
+        read = partial(committed_batches, self._log._source, offset, max_bytes, self.end)
+        return await self._reads.run(read, work)
 
     def append(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":
         try:

@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.partition.key_lookups import LookupNeeded
 from quorumlog.broker.partition.producers import KAFKA_SEQUENCES
 from quorumlog.broker.partition.transactions import Confirmation
 from quorumlog.broker.values import ProduceAck
@@ -101,6 +102,8 @@ class Appender:
                 else:
                     outcome = broker.produce_for_kafka(topic, partition, draft)
                 break
+            except LookupNeeded as lookup:
+                await lookup.wait()
             except QuorumlogError as error:
                 if isinstance(error, NotLeader):
                     confirmation = None  # a guard ends with the leadership

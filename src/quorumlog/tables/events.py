@@ -10,6 +10,7 @@ and all rows of a transaction have the same revision. Keys that begin with ``OWN
 own, such as those of leases, and watches leave them out.
 """
 
+import asyncio
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -18,11 +19,12 @@ from typing import Final, NamedTuple
 from quorumlog.errors import InvalidArgument, RevisionCompacted
 from quorumlog.log.format.batch import Batch
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.ports import TableLog
 from quorumlog.tables.replica import CHUNK_BYTES
-from quorumlog.tables.rows import OWN, StoredRow, decode_rows
+from quorumlog.tables.rows import OWN, StoredRow, decode_in_steps
 
-_DECODED_BYTES: Final = 4 * CHUNK_BYTES
+_DECODED_BYTES: Final = 8 * CHUNK_BYTES
 """Watches share the rows of this much of the log."""
 _HISTORY_EVENTS: Final = 100
 _HISTORY_BYTES: Final = 1024 * 1024
@@ -57,15 +59,16 @@ class Events:
         self._decoded: OrderedDict[tuple[int, int], _Decoded] = OrderedDict()
         """Recent batches, by their base offset and checksum."""
         self._decoded_bytes = 0
+        self._decoding = asyncio.Lock()
 
-    def watched(self, request: pb.WatchRequest, revision: int) -> pb.WatchResponse:
+    async def watched(self, request: pb.WatchRequest, revision: int) -> pb.WatchResponse:
         """Some changes from ``revision`` on, which must be committed. There may be none. The watch
         continues at ``next_revision`` of the response.
 
         Raises:
             RevisionCompacted
         """
-        rows, end = self.rows_from(revision)
+        rows, end = await self.rows_from(revision)
         prefix, exact = request.prefix.encode(), request.exact
         events = [
             _event(stored)
@@ -74,16 +77,18 @@ class Events:
         ]
         return pb.WatchResponse(events=events, next_revision=end + 1, revision=self._log.end)
 
-    def rows_from(self, revision: int) -> tuple[Sequence[StoredRow], int]:
+    async def rows_from(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         """Some rows of all keys, and the last revision that they cover. As :meth:`watched`."""
         if self._last.revision != revision:
-            self._last = _Read(revision, *self._read(revision))
+            self._last = _Read(revision, *await self._read(revision))
         return self._last.rows, self._last.last_revision
 
-    def _read(self, revision: int) -> tuple[Sequence[StoredRow], int]:
+    async def _read(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         offset = revision - 1
-        batches, end = self._log.read(offset, CHUNK_BYTES)
-        rows = [stored for batch in batches for stored in self._rows_of(batch)]
+        await defer_if_long(Work.READ)
+        batches, end = await self._log.read(offset, CHUNK_BYTES, Work.READ)
+        async with self._decoding:
+            rows = [stored for batch in batches for stored in await self._rows_of(batch)]
         del rows[: bisect_left(rows, offset, key=lambda stored: stored.row.offset)]
         # Each offset has a row, unless compaction has removed it. The watch would miss that change.
         if len(rows) != end - offset:
@@ -92,17 +97,18 @@ class Events:
         wanted = (stored for stored in rows if stored.row.revision >= revision)
         return [stored for stored in wanted if not stored.key.startswith(OWN)], end
 
-    def _rows_of(self, batch: Batch) -> list[StoredRow]:
+    async def _rows_of(self, batch: Batch) -> list[StoredRow]:
         key = batch.header.base_offset, batch.header.body_crc  # compaction changes the body
         if key not in self._decoded:
             while self._decoded_bytes > _DECODED_BYTES:
                 _, oldest = self._decoded.popitem(last=False)
                 self._decoded_bytes -= oldest.size_bytes
-            self._decoded[key] = _Decoded(list(decode_rows(batch, 0)), batch.size_bytes)
+            rows = await decode_in_steps(batch, 0, Work.READ)
+            self._decoded[key] = _Decoded(rows, batch.size_bytes)
             self._decoded_bytes += batch.size_bytes
         return self._decoded[key].rows
 
-    def history(self, key: bytes, cursor: int) -> pb.HistoryResponse:
+    async def history(self, key: bytes, cursor: int) -> pb.HistoryResponse:
         """Some committed changes of ``key``, back from the one at offset ``cursor - 1``.
 
         The ``cursor`` of the response is that of the next page, or 0 at the end of the history.
@@ -114,12 +120,12 @@ class Events:
         read_bytes = 0
         while cursor and len(response.events) < _HISTORY_EVENTS and read_bytes < _HISTORY_BYTES:
             if cursor - 1 not in rows:
-                batches, _ = self._log.read(cursor - 1, 1)
+                batches, _ = await self._log.read(cursor - 1, 1, Work.READ)
                 read_bytes += sum(batch.size_bytes for batch in batches)
                 rows = {
                     stored.row.offset: stored
                     for batch in batches
-                    for stored in decode_rows(batch, 0)
+                    for stored in await decode_in_steps(batch, 0, Work.READ)
                 }
             change = rows.get(cursor - 1)
             if change is None or change.key != key:

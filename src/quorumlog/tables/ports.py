@@ -6,6 +6,7 @@ from typing import Any, Final, Protocol
 
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.runtime.scheduler import Work
 
 LONGEST_WAIT_S: Final = 24 * 3600.0
 """How long a table waits for a change of a log that is alone, if nothing is due."""
@@ -45,9 +46,9 @@ class TableLog(Protocol):
         """Compaction has removed no tombstone from this offset on."""
         ...
 
-    def read(self, offset: int, max_bytes: int) -> tuple[Sequence[Batch], int]:
+    async def read(self, offset: int, max_bytes: int, work: Work) -> tuple[Sequence[Batch], int]:
         """Committed batches from the one with ``offset`` on, and the offset after them, which is
-        greater. ``offset`` must be before ``end``."""
+        greater. ``offset`` must be before ``end``. Other tasks run while it waits for the disk."""
         ...
 
     def append(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":

@@ -21,16 +21,17 @@ from typing import Any, Final
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.ports import Clock
 from quorumlog.protocol.advice import SLOW_COMMIT
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TableClock, Writers
 from quorumlog.tables.courier import Courier
 from quorumlog.tables.ports import TableLog, Targets
-from quorumlog.tables.rows import decode_rows
+from quorumlog.tables.rows import decode_in_steps
 from quorumlog.tables.state import TableState
 
-CHUNK_BYTES: Final = 64 * 1024
-"""One turn of the event loop reads this much of the log, which takes some milliseconds."""
+CHUNK_BYTES: Final = 32 * 1024
+"""The size of one read of the log. To check that many small batches takes about a millisecond."""
 
 _LOAD_TIMEOUT_S: Final = 2.0
 _COMMIT_TIMEOUT_S: Final = 10.0
@@ -64,6 +65,7 @@ class TableReplica:
         self._name = name
         self._new_courier = partial(Courier, name, group, targets)
         self._clock = clock
+        self._reading = asyncio.Lock()
         self._writers = writers
         self._on_change = on_change
         self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
@@ -122,31 +124,43 @@ class TableReplica:
 
     # -- following -----------------------------------------------------------------------------
 
-    def advance(self) -> bool:
+    async def advance(self) -> bool:
         """Notice a change of the leader, and read a chunk of the log. False: there is more."""
+        if self.notice_leader():
+            return True
+        async with self._reading:
+            if not self.notice_leader():
+                await self._read_chunk()
+        return self.notice_leader()
+
+    def notice_leader(self) -> bool:
+        """Step down or take over, as the log says. False: the state lacks committed rows."""
         term = self.log.term
         if self.term:
             if term == self.term:
                 return True
             self.step_down()
         if self.state.end < self.log.end:
-            self._read_chunk()
-            if self.state.end < self.log.end:
-                return False
+            return False
         # A stopping node steps down while its term goes on. The rows that it has undone are still
         # in the log then, and a command that is decided without them would contradict them.
         if term and self.state.end >= self.log.appended_end:
             self._take_over(term)
         return True
 
-    def _read_chunk(self) -> None:
-        if self.log.tombstones_before > max(self.state.end, self._tombstones_before):
+    async def _read_chunk(self) -> None:
+        """Nothing else changes the state meanwhile, because a replica that is behind cannot lead.
+        Other tasks see only whole batches."""
+        state = self.state
+        await defer_if_long(Work.CATCH_UP)
+        batches, end = await self.log.read(state.end, CHUNK_BYTES, Work.CATCH_UP)
+        # Checked after the read, during which compaction continues.
+        if self.log.tombstones_before > max(state.end, self._tombstones_before):
             # The state may have a key whose tombstone is gone.
             self._clear()
-        state = self.state
-        batches, end = self.log.read(state.end, CHUNK_BYTES)
+            return
         for batch in batches:
-            rows = list(decode_rows(batch, state.end))
+            rows = await decode_in_steps(batch, state.end, Work.CATCH_UP)
             for key, row, _, request_id, _, _, _ in rows:
                 if row.offset > state.end:
                     self._pass_gap(row.offset)
@@ -172,16 +186,17 @@ class TableReplica:
         Raises:
             Unavailable: that takes some more seconds.
         """
-        deadline_s = None
-        while not self.advance():
-            now_s = self._clock.monotonic_s()
-            deadline_s = deadline_s or now_s + _LOAD_TIMEOUT_S
-            if now_s > deadline_s:
-                raise Unavailable(
-                    f"table {self._name!r} is being loaded: {self.state.end} of {self.log.end} "
-                    "offsets are done"
-                )
-            await asyncio.sleep(0)  # other tasks run between two chunks
+        if self.notice_leader():
+            return
+        try:
+            async with asyncio.timeout(_LOAD_TIMEOUT_S):
+                while not await self.advance():
+                    pass
+        except TimeoutError:
+            raise Unavailable(
+                f"table {self._name!r} is being loaded: {self.state.end} of {self.log.end} "
+                "offsets are done"
+            ) from None
 
     # -- leading -------------------------------------------------------------------------------
 

@@ -23,10 +23,11 @@ from typing import Final, NamedTuple, TypeGuard
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.errors import ProtocolError
+from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.format.records import decode_records, encode_record
 from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.types import MAX_BATCH_BYTES, RecordData
 
@@ -40,6 +41,8 @@ FENCE: Final = OWN + b"f"
 RESTORED: Final = OWN + b"r"
 TIME: Final = OWN + b"t"
 WAIT: Final = OWN + b"w"
+
+_ROWS_PER_STEP: Final = 32
 
 
 class Row(NamedTuple):
@@ -105,8 +108,13 @@ def encode_row(
 def committed_batches(
     log: ReadableLog, offset: int, max_bytes: int, end: int
 ) -> tuple[list[Batch], int]:
-    """Implement ``TableLog.read`` for a log whose first uncommitted offset is ``end``."""
-    batches = log.slice(log.index_of_offset(offset), max_bytes)
+    """Implement ``TableLog.read`` for a log whose first uncommitted offset is ``end``. Blocks."""
+    index = log.index_of_offset(offset)
+    try:
+        batches = log.slice(index, max_bytes)
+    except Corrupt:
+        # The slice may reach uncommitted batches, which a new leader can replace during the read.
+        batches = log.slice(index, 1)
     committed = [batch for batch in batches if batch.header.base_offset < end]
     return committed, min(committed[-1].header.next_offset, end)
 
@@ -144,3 +152,13 @@ def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
         yield StoredRow(
             key, row, header.time_ms, header.request_id, header.expired, timestamp_ms, header.stamp
         )
+
+
+async def decode_in_steps(batch: Batch, start: int, work: Work) -> list[StoredRow]:
+    """As :func:`decode_rows`, for an event loop. A batch can have thousands of rows."""
+    rows: list[StoredRow] = []
+    for row in decode_rows(batch, start):
+        if len(rows) % _ROWS_PER_STEP == 0:
+            await defer_if_long(work)
+        rows.append(row)
+    return rows

@@ -44,6 +44,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.tables import commands
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import FIRST_TICK_MS, ONE_WRITER, Writers
@@ -185,7 +186,7 @@ class TableServer:
         newest = self.replica.state.newest(key)
         await self._read_is_committed()
         cursor = request.cursor or (0 if newest is None else newest.offset + 1)
-        return self._events.history(key, cursor)
+        return await self._events.history(key, cursor)
 
     async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse:
         """Return changes from a revision on, or wait for the first. Raises RevisionCompacted."""
@@ -202,14 +203,13 @@ class TableServer:
         while True:
             if revision <= log.end:
                 try:
-                    response = self._events.watched(request, revision)
+                    response = await self._events.watched(request, revision)
                 except RevisionCompacted as error:
                     await self._check_not_restored(error)
                     raise
                 if response.events:
                     return response
                 revision = response.next_revision
-                await asyncio.sleep(0)  # a long log of other keys must not block the event loop
             remaining_s = deadline_s - loop.time()
             if remaining_s <= 0:
                 return pb.WatchResponse(next_revision=revision, revision=log.end)
@@ -462,10 +462,11 @@ class TableServer:
 
     async def _round(self) -> None:
         replica = self.replica
-        if not replica.advance():
-            await asyncio.sleep(0)  # other tasks run between two chunks
-        elif replica.term and self._maintain():
+        if not await replica.advance():
+            return
+        if replica.term and self._maintain():
             await replica.committed()
+            await defer(Work.MAINTENANCE)
         else:
             await self._log.wait_above(replica.committed_end, self._until_due_s())
             await asyncio.sleep(_REST_S)
@@ -498,7 +499,8 @@ class TableServer:
         """Store the clock of the table before its log is closed, so that it loses no time."""
         replica = self.replica
         with suppress(QuorumlogError):
-            if replica.advance() and replica.term and replica.state.next_deadline() is not None:
+            leads = replica.notice_leader() and replica.term
+            if leads and replica.state.next_deadline() is not None:
                 changes = replica.new_changes()
                 commands.write_time(changes)
                 replica.append(changes)

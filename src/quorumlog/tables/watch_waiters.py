@@ -72,14 +72,12 @@ class WatchWaiters:
                 if self._revision > self._log.end:
                     await self._log.wait_above(self._revision - 1, limits.MAX_WAIT_MS / 1000)
                     continue
-                rows, end = self._events.rows_from(self._revision)
+                rows, end = await self._events.rows_from(self._revision)
                 for row in rows:
                     for changed in self._selectors.owners_of(row.key):
                         self._wake(changed)
                 # Only after the watches were woken: they must get a revision before their change.
                 self._revision = end + 1
-                if end < self._log.end:
-                    await asyncio.sleep(0)  # other tasks run between two chunks
         except Exception as error:
             for changed in self._waiting:
                 if not changed.done():

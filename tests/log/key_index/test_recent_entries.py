@@ -71,7 +71,8 @@ def compare_entries(seed: int) -> int:
         for key, version, reverse in product(KEYS, versions, (False, True)):
             limit, start = rng.choice((1, 3, 100)), rng.choice((0, rng.randint(0, end + 1)))
             query = {"reverse": reverse, "min_offset": start}
-            found = leader.appends.entries(key, version, limit, range(start, end), reverse=reverse)
+            ask = leader.appends.query(key, version, limit, range(start, end), reverse=reverse)
+            found = ask and ask()
             if found is not None:
                 assert found == leader.current.entries(key, version, limit, **query)
                 found_early += found != leader.index.entries(key, version, limit, **query)

@@ -22,6 +22,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.tables import commands
 from quorumlog.tables.clock import deadline_ms
 from quorumlog.tables.replica import TableReplica
@@ -37,7 +38,7 @@ _LOOKS: Final = 10
 _LONGEST_INTERVAL_S: Final = 600.0
 _FIRST_LOOK_S: Final = 1.0
 """Soon after the start, so that the node of a short program gets to it too."""
-_GROUPS_PER_TURN: Final = 100
+_GROUPS_PER_STEP: Final = 100
 _LOGGED_CHARACTERS: Final = 300
 
 
@@ -90,7 +91,7 @@ class GroupExpiry:
             await self._look_at_shared(self._tables.shared(self._tables.table(name, ANY_TOPIC)))
         elif name.startswith(GROUP_TABLE):
             await self._look_at_own(name)
-            await asyncio.sleep(0)  # a node may have thousands
+            await defer(Work.MAINTENANCE)  # a node may have thousands
 
     async def _look_at_own(self, name: str) -> None:
         replica = (await self._tables.served(name, ANY_TOPIC)).replica
@@ -117,7 +118,7 @@ class GroupExpiry:
             await replica.lead()
             shared.check_metadata()
             state = replica.state
-            scopes = list(islice(scopes_of(state, after), _GROUPS_PER_TURN))
+            scopes = list(islice(scopes_of(state, after), _GROUPS_PER_STEP))
             if not scopes:
                 break
             unmarked = []
@@ -137,7 +138,7 @@ class GroupExpiry:
             for group in deleted:
                 self._report(SHARED_GROUP + group, group)
             after = scopes[-1]
-            await asyncio.sleep(0)
+            await defer(Work.MAINTENANCE)
         if after:
             _store_time(replica)
 

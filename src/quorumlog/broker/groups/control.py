@@ -54,7 +54,7 @@ async def control(
             # Cleared before the step, so that a change during the step ends the wait below.
             woken.clear()
             # This node leads, and its state has caught up with the log.
-            if log.term and replica.advance() and replica.term:
+            if log.term and await replica.advance() and replica.term:
                 due_s = await step()
                 if due_s is None and not log.is_alone:
                     due_s = _IDLE_S

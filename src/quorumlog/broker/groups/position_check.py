@@ -14,7 +14,6 @@ and ``QueueServer`` for a queue. A queue also calls :meth:`PositionCheck.check` 
 fetch from beyond the end. In the shared table, it checks all groups, each under its *scope*.
 """
 
-import asyncio
 from typing import Final, NamedTuple
 
 from quorumlog.broker.groups.control import POLL_S, control, rows_of, scopes_of, value_of
@@ -25,6 +24,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.replica import TableReplica
 
 _log = get_logger(__name__)
@@ -32,7 +32,6 @@ _log = get_logger(__name__)
 _CLOCK_DIFFERENCE_MS: Final = 5000
 """The clocks of the table's leader and the partition's leader may differ by this much."""
 _KEYS_PER_BATCH: Final = 500
-_KEYS_PER_TURN: Final = 1000
 
 
 class _Inherited(NamedTuple):
@@ -74,7 +73,8 @@ class PositionCheck:
             self._unchecked = dict.fromkeys(await self._inherited())
         # Thousands of shared groups may read a partition without a leader, and each call waits.
         unavailable: set[Source] = set()
-        for count, inherited in enumerate(list(self._unchecked), 1):
+        for inherited in list(self._unchecked):
+            await defer_if_long(Work.MAINTENANCE)
             if self._term != replica.term:
                 break
             if inherited.source in unavailable:
@@ -87,23 +87,18 @@ class PositionCheck:
             except NotFound:
                 pass
             del self._unchecked[inherited]
-            if count % _KEYS_PER_TURN == 0:
-                await asyncio.sleep(0)
         return POLL_S if self._unchecked else None
 
     async def _inherited(self) -> list[_Inherited]:
         replica = self._replica
         is_shared = self._table == SHARED_GROUPS
         found: list[_Inherited] = []
-        next_pause = _KEYS_PER_TURN
         for scope in scopes_of(replica.state) if is_shared else [""]:
             for key, row in rows_of(replica.state, scope + keys.POSITION):
                 source = Source.parse(key.removeprefix(scope + keys.POSITION))
                 if source is not None and row.created_revision <= replica.inherited_revision:
                     found.append(_Inherited(row.revision, scope, source))
-            if len(found) >= next_pause:
-                next_pause = len(found) + _KEYS_PER_TURN
-                await asyncio.sleep(0)
+            await defer_if_long(Work.MAINTENANCE)
         return sorted(found) if is_shared else found
 
     async def check(self, source: Source, read_to: int = 0, scope: str = "") -> None:
@@ -131,11 +126,13 @@ class PositionCheck:
         # The time at which the position was written is that of its batch in the table's log.
         # A write during an `await` replaces the row, which the comparisons with `is` notice.
         written_ms = 0
-        if row is not None and replica.state.rows.get(key) is row and row.offset < replica.log.end:
-            batches, _ = replica.log.read(row.offset, 1)
-            written_ms = batches[0].header.timestamp_ms
-        elif row is not None:
-            raise Unavailable(f"the position in {source} is changing")
+        if row is not None:
+            is_committed = row.offset < replica.log.end
+            if is_committed:
+                batches, _ = await replica.log.read(row.offset, 1, Work.MAINTENANCE)
+                written_ms = batches[0].header.timestamp_ms
+            if not is_committed or replica.state.rows.get(key) is not row:
+                raise Unavailable(f"the position in {source} is changing")
         # The first record that was certainly appended after that. The group cannot have read it.
         # If there is no such record, this is the end of the partition.
         newer = await self._topics.find_offset(source, written_ms + _CLOCK_DIFFERENCE_MS)

@@ -60,6 +60,7 @@ from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
@@ -440,7 +441,7 @@ class QueueServer:
         # Otherwise consumers that take a few jobs and end would always get those of one partition.
         for source in sorted(ends, key=self._last_moved):
             for _ in state.add_lane(replica.state, source):
-                await asyncio.sleep(0)  # other tasks run between two steps
+                await defer(Work.CATCH_UP)
 
         def on_read() -> None:
             queue.wake()

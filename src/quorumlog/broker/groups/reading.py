@@ -35,6 +35,7 @@ from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 
 _log = get_logger(__name__)
@@ -46,7 +47,7 @@ _IS_NULL: Final = Header(is_null=True).SerializeToString()
 _FETCH_BYTES: Final = 256 * 1024
 _AHEAD_RECORDS: Final = 2000
 """A partition is read until this number of records, or about ``_FETCH_BYTES``, waits in memory."""
-_RECORDS_PER_TURN: Final = 1000
+_RECORDS_PER_STEP: Final = 100
 _REREAD_BYTES: Final = 8 * 1024
 """Small batches are read again together, because their records are often due together."""
 _WAIT_S: Final = 2.0
@@ -159,8 +160,8 @@ class LaneReader:
             self._offset = offset + 1
             added += 1
             size_bytes += len(encoded)
-            if added % _RECORDS_PER_TURN == 0:
-                await asyncio.sleep(0)  # a batch can have 100,000 records
+            if added % _RECORDS_PER_STEP == 0:
+                await defer_if_long(Work.READ)  # a batch can have 100,000 records
         self._skip_to(next_offset)
         if added:
             # The number of records of the average size that fit into ``_FETCH_BYTES``.

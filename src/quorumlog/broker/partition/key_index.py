@@ -12,30 +12,37 @@ so that it can check an append without waiting for the store.
 An *entry* is one version of a key with its offset. A *page* is the records of one response, and
 ``KeyPages`` caches recent ones for repeated reads. The index also covers the records that have
 moved to the bucket, so a rebuild downloads them.
+
+The event loop uses only what is in memory. Threads query the store and read the disk, for appends
+through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_reads`.
 """
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
+from quorumlog.broker.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.broker.partition.key_pages import KeyPages, KnownPage
+from quorumlog.broker.partition.key_reads import read_from_log
 from quorumlog.broker.partition.uploaded import UploadedRecords
 from quorumlog.broker.tiering.reader import BucketReader
-from quorumlog.errors import NotLeader, QuorumlogError, StorageError, Unavailable
+from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import EncodedRecord, read_page
+from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
 _log = get_logger(__name__)
@@ -44,14 +51,14 @@ T = TypeVar("T")
 
 _MAX_GAP: Final = 1000
 """The most batches by which the store may be behind the log for the leader to check conditions. A
-new leader reads them in one turn of the event loop."""
+new leader reads them before its first append."""
 
 _KEYS_PER_QUERY: Final = 32
 """Few, because a key can be as large as a record."""
 
 _BUILD_RECORDS: Final = 20_000
 """If a store lacks more records than these when it is opened or cleared, it is being *built*. Calls
-by key then wait for it, although there may be few batches: reading them would block the event loop,
+by key then wait for it, although there may be few batches: reading them would fill the memory,
 and do the work twice."""
 
 _BUILD_WAIT_S: Final = 2.0
@@ -60,6 +67,15 @@ the timeout of its attempt, and its client would not learn the cause."""
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.05
+
+
+class _LookedUp(NamedTuple):
+    """The outcome of ``prepare`` for an append that has waited, and is about to be repeated."""
+
+    draft: Draft
+    conditions: ExpectedVersions | None
+    last_index: int
+    outcome: PreparedBatch | Exception
 
 
 class PartitionKeyIndex:
@@ -80,12 +96,13 @@ class PartitionKeyIndex:
         self._executor = executor
         self._uploaded = UploadedRecords(replica, reader)
         self._store = BufferedKeyStore(store, writes_through=True)
-        self._index = KeyIndex(replica.log, self._store, self._uploaded)
+        self._index = KeyIndex(replica.log, self._store, self._uploaded, caches=True)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._pages = pages
         self._owner_of_pages = object()
         """Not this index itself, because its pages stay in the cache after it is closed."""
-        self._term = 0
+        self.lookups = KeyLookups(replica, self._index, self._appends)
+        self._looked_up: _LookedUp | None = None
         self._stall = ""
         """Why the index has last failed to advance, as the end of an error message; or empty."""
         self._is_closing = False
@@ -120,20 +137,22 @@ class PartitionKeyIndex:
         self._index.stop()
         if self._advancing is not None:
             await asyncio.wait([self._advancing])
+        await self.lookups.until_returned()
         await self._executor.run(self._index.close)
 
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
         """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
 
         Only for the leader, which must append the batch before the next call, or not at all. Raises
-        what that method raises, except DamagedIndex. After IndexBehind, the caller awaits
-        :meth:`catch_up` and tries again.
+        what that method raises, except DamagedIndex, and also LookupNeeded and NotLeader. After
+        IndexBehind, the caller awaits :meth:`catch_up` and tries again.
         """
         if self._build_index and conditions is not None and self._must_wait_for_build():
             raise IndexBehind
-        self._follow_term()
         try:
-            return self._appends.prepare(draft, conditions)
+            return self._prepare(draft, conditions)
+        except WouldBlock:
+            raise LookupNeeded(partial(self._look_up, draft, conditions)) from None
         except DamagedIndex as error:
             self._damage = error
             self.advance()
@@ -142,12 +161,32 @@ class PartitionKeyIndex:
             # An append without conditions does not have to wait for the rebuild.
             return PreparedBatch(draft, (), ())
 
-    def _follow_term(self) -> None:
-        term = self.replica.core.term
-        if term != self._term:
-            # Another node led in the meantime. The log may have other batches at its end.
-            self._appends.reset()
-            self._term = term
+    def _prepare(self, draft: Draft, conditions: ExpectedVersions | None) -> PreparedBatch:
+        known, self._looked_up = self._looked_up, None
+        if (
+            known is None
+            or known.last_index != self.replica.log.last_index
+            or (known.draft, known.conditions) != (draft, conditions)
+        ):
+            prepare = partial(self._appends.prepare, draft, conditions)
+            return self.lookups.at_once(prepare, draft.record_count)
+        if isinstance(known.outcome, Exception):
+            raise known.outcome
+        return known.outcome
+
+    async def _look_up(self, draft: Draft, conditions: ExpectedVersions | None) -> None:
+        prepare = partial(self._appends.prepare, draft, conditions)
+        outcome: PreparedBatch | Exception
+        try:
+            outcome = await self.lookups.run(prepare, draft.record_count)
+        except Exception as error:
+            outcome = _closed() if self._is_closing else error
+        self._looked_up = _LookedUp(draft, conditions, self.replica.log.last_index, outcome)
+        # Another check may refuse the append before it asks for this.
+        asyncio.get_running_loop().call_soon(self._forget_lookup)
+
+    def _forget_lookup(self) -> None:
+        self._looked_up = None
 
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
@@ -268,15 +307,14 @@ class PartitionKeyIndex:
         """As :meth:`read`, without the known pages."""
         try:
             while True:
-                entries = self._entries_at_once(key, version, limit, reverse, min_offset)
-                if entries is None:
-                    await self.catch_up()
-                    entries = self._index.entries(
-                        key, version, limit, reverse=reverse, min_offset=min_offset
-                    )
+                entries = await self._entries(key, version, limit, reverse, min_offset)
                 if not entries:
                     return [], False
-                records, count = await self._read_page(entries)
+                deletions = self._index.deletions
+                page = await self._read_page(entries)
+                records, count = page.records, page.count
+                if len(records) < count and deletions != self._index.deletions:
+                    continue  # it may have some of the records of one deletion, and lack the others
                 has_more = count < len(entries) or count == limit
                 if records or not has_more:
                     return records, has_more
@@ -284,62 +322,107 @@ class PartitionKeyIndex:
                 version = entries[count - 1].version + (-1 if reverse else 1)
         except DamagedIndex as error:
             raise self._damaged(error) from error
+        except QuorumlogError as error:
+            self._check_open(error)
+            raise
 
-    def _entries_at_once(
+    async def _entries(
         self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
-    ) -> Sequence[Entry] | None:
-        """The entries for :meth:`read`, or None if they are only known after :meth:`catch_up`. That
-        call costs a change of threads and a transaction, which is several times a read."""
-        replica = self.replica
-        if self._damage is not None or not replica.serving:
-            return None
-        if self._build_index and self._must_wait_for_build():
-            return None
-        self._follow_term()
-        committed = range(min_offset, replica.high_watermark.value)
+    ) -> Sequence[Entry]:
+        """The entries for :meth:`read`. If possible, the newest ones come from memory, because
+        :meth:`catch_up` costs a transaction, which is several times a read."""
+        replica, index = self.replica, self._index
+        is_built = not (self._build_index and self._must_wait_for_build())
+        if is_built and self._damage is None and replica.serving:
+            before = index.deletions, index.discards
+            committed = range(min_offset, replica.high_watermark.value)
+            plan = partial(self._appends.query, key, version, limit, committed, reverse=reverse)
+            try:
+                query = await self.lookups.run(plan)
+            except IndexBehind:
+                query = None
+            if query is not None:
+                entries = await replica.read(query)
+                if before == (index.deletions, index.discards):
+                    return entries
+        return await self._query(
+            partial(index.entries, key, version, limit, reverse=reverse, min_offset=min_offset)
+        )
+
+    async def _query(self, query: Callable[[], T]) -> T:
+        """Ask the index when it has everything that is applied now. Raises as :meth:`catch_up`."""
         try:
-            return self._appends.entries(key, version, limit, committed, reverse=reverse)
-        except IndexBehind:
-            return None
+            while True:
+                discards = self._index.discards
+                await self.catch_up()
+                result = await self.replica.read(query)
+                if discards == self._index.discards:
+                    return result
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
+        except QuorumlogError as error:
+            self._check_open(error)
+            raise
 
-    async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[EncodedRecord], int]:
-        """The records of the first ``entries``, and the number of entries that they cover.
+    def _check_open(self, error: QuorumlogError) -> None:
+        """Let the client try again if ``error`` may come from files that were closed meanwhile."""
+        if self._is_closing or self.replica.log.is_closed:
+            raise _closed() from error
 
-        A page has records of either the log or the bucket, never of both.
-        """
+    async def _read_page(self, entries: Sequence[Entry]) -> PageReader:
+        """The records of the first ``entries``, from either the log or the bucket."""
         log = self.replica.log
-        start_offset = log.start_offset
-        if entries[0].offset >= start_offset:
+        while entries[0].offset >= log.start_offset:
+            start_offset = log.start_offset
             if entries[-1].offset < start_offset:
-                entries = list(takewhile(lambda entry: entry.offset >= start_offset, entries))
-            return read_page(log.batch_at, entries)
-        offsets = [entry.offset for entry in entries if entry.offset < start_offset]
+                entries = [entry for entry in entries if entry.offset >= start_offset]
+            try:
+                return await read_from_log(self.replica, entries)
+            except OffsetOutOfRange:
+                # If the start has moved, the records may be in the bucket now.
+                if log.start_offset == start_offset:
+                    raise
+        offsets = [entry.offset for entry in entries if entry.offset < log.start_offset]
         batches = await self._uploaded.batches_at(offsets)
-        downloaded = list(takewhile(lambda entry: entry.offset in batches, entries))
-        return read_page(batches.__getitem__, downloaded)
+        page = PageReader(list(takewhile(lambda entry: entry.offset in batches, entries)))
+        while not page.read_some(batches.__getitem__):
+            await defer_if_long(Work.READ)
+        return page
 
     async def batch_at(self, offset: int) -> Batch:
-        """The batch with the record at ``offset``. Raises as the reads of ``UploadedRecords``."""
-        if offset < self.replica.log.start_offset:
-            return await self._uploaded.batch_at(offset)
-        return self.replica.log.batch_at(offset)
+        """The batch with the record at ``offset``, which need not be committed. Only for the
+        leader. Raises as the reads of ``UploadedRecords``."""
+        replica = self.replica
+        term = replica.core.term
+        try:
+            return await replica.read(partial(replica.log.batch_at, offset))
+        except OffsetOutOfRange:
+            if offset >= replica.log.start_offset:
+                raise
+        finally:
+            # Another leader may have replaced the batch, so neither a result nor an error counts.
+            if replica.core.term != term or not replica.serving:
+                raise NotLeader("the leader changed before the append")
+        return await self._uploaded.batch_at(offset)
 
-    def keys(
+    async def keys(
         self, prefix: bytes, after: bytes | None, limit: int
     ) -> tuple[Sequence[bytes], bytes | None]:
         """A page of up to ``limit`` keys whose newest record has a value, and the key after which
-        to continue, if there may be more."""
+        to continue, if there may be more. Raises as :meth:`catch_up`."""
+        return await self._query(partial(self._present_keys, prefix, after, limit))
+
+    def _present_keys(
+        self, prefix: bytes, after: bytes | None, limit: int
+    ) -> tuple[Sequence[bytes], bytes | None]:
         kept: list[bytes] = []
         size_bytes = 0
-        try:
-            for count, key in enumerate(self._keys(prefix, after), 1):
-                if self._index.is_present(key):
-                    kept.append(key)
-                size_bytes += len(key)
-                if count == limit or size_bytes >= PAGE_BYTES:
-                    return kept, key
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
+        for count, key in enumerate(self._keys(prefix, after), 1):
+            if self._index.is_present(key):
+                kept.append(key)
+            size_bytes += len(key)
+            if count == limit or size_bytes >= PAGE_BYTES:
+                return kept, key
         return kept, None
 
     def _keys(self, prefix: bytes, after: bytes | None) -> Iterator[bytes]:
@@ -350,15 +433,12 @@ class PartitionKeyIndex:
                 return
             after = found[-1]
 
-    def truncation(self, key: bytes, before_version: int) -> Truncation | None:
+    async def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before a version, except its newest one.
 
-        None: there are no such records.
+        None: there are no such records. Raises as :meth:`catch_up`.
         """
-        try:
-            return self._index.truncation(key, before_version)
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
+        return await self._query(partial(self._index.truncation, key, before_version))
 
     @property
     def covered_index(self) -> int:
@@ -407,3 +487,7 @@ class PartitionKeyIndex:
         self._damage = error
         self.advance()
         return NotLeader("the key index of this partition is damaged, and is being rebuilt")
+
+
+def _closed() -> NotLeader:
+    return NotLeader("this node has closed the key index of the partition")

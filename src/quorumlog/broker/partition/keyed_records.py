@@ -16,7 +16,9 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.partition.key_lookups import LookupNeeded, after_lookups
 from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition
+from quorumlog.broker.partition.uploaded import start_of
 from quorumlog.broker.values import KeyedAck, KeyPage, ProduceAck, RecordPage
 from quorumlog.errors import (
     ConditionFailed,
@@ -39,10 +41,13 @@ from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.quoting import command_line
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
 _MAX_RECORDS: Final = 1000
 _MAX_KEYS: Final = 1000
+_BULK_RECORDS: Final = 200
+"""An append with more records is work that can wait."""
 _COMMIT_TIMEOUT_S: Final = 10.0
 
 AppendRecords = Callable[
@@ -83,9 +88,11 @@ class KeyedRecordHandler:
     ) -> KeyedAck:
         """Append ``draft`` if the conditions are met, for :meth:`Broker.append_keyed`.
 
-        There is no ``await`` between the check and the append, so no other batch comes between
-        them. After each wait, everything is checked again.
+        No other batch comes between the check and the append, see :mod:`.key_lookups`. After each
+        wait, everything else is checked again.
         """
+        if draft.record_count > _BULK_RECORDS:
+            await defer(Work.BULK_WRITE)
         while True:
             led = self.lead(topic, partition, topic_id)
             index = self._index_of(led, topic)
@@ -99,11 +106,13 @@ class KeyedRecordHandler:
                     led.replica.log.end_offset,
                     None if checkpoint is None else led.check_move(checkpoint),
                 )
+            except LookupNeeded as lookup:
+                await lookup.wait()
+                continue
             except KnownRecordId as known:
-                # The request is a repetition, unless the record with that id was erased since.
-                if not await _is_erased(led, index, known.record_offset):
-                    return await self._earlier(led, index, draft, known)
-                await index.forget_record_id(known.record_id, known.record_offset)
+                earlier = await self._earlier(led, index, draft, known)
+                if earlier is not None:
+                    return earlier
                 continue
             except IndexBehind:
                 await index.catch_up()
@@ -131,14 +140,19 @@ class KeyedRecordHandler:
 
         Returns None, and has appended nothing, if any of them needs separate handling.
         """
-        try:
+        draft, conditions = joined(appends)
+
+        def append() -> "tuple[list[tuple[int, tuple[int, ...]]], asyncio.Future[ProduceAck]]":
             led = self.lead(topic, partition, topic_id)
             if admission is not None:
                 admission.check(led.replica.core.term)
-            prepared = self._index_of(led, topic).prepare(*joined(appends))
+            prepared = self._index_of(led, topic).prepare(draft, conditions)
             shares = shares_of(appends, prepared)
             _check_remembered(led, admission)
-            outcome = self.append_records(led, prepared.draft, fencing_token, None)
+            return shares, self.append_records(led, prepared.draft, fencing_token, None)
+
+        try:
+            shares, outcome = await after_lookups(append)
         except InvariantViolation:
             raise
         except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
@@ -186,7 +200,7 @@ class KeyedRecordHandler:
     ) -> KeyPage:
         """List one page of the keys with ``prefix``, for :meth:`Broker.list_keys`."""
         index = await self._current_index(topic, partition, topic_id)
-        return KeyPage(*index.keys(prefix, after, min(max_keys or _MAX_KEYS, _MAX_KEYS)))
+        return KeyPage(*await index.keys(prefix, after, min(max_keys or _MAX_KEYS, _MAX_KEYS)))
 
     async def truncate(
         self,
@@ -199,13 +213,17 @@ class KeyedRecordHandler:
     ) -> None:
         """Delete the records of ``key`` before a version, for :meth:`Broker.truncate_key`."""
         index = await self._current_index(topic, partition, topic_id)
-        command = index.truncation(key, before_version)
+        command = await index.truncation(key, before_version)
         if command is None:
             # Nothing is to be deleted, but the token still has to be checked and raised.
             if fencing_token:
                 await self.client_state.fence(topic, partition, fencing_token, topic_id)
             return
+        # A thread may be checking that a key still has the records which this deletes.
+        await index.lookups.until_returned()
         led = self.lead(topic, partition, topic_id)
+        if led.replica is not index.replica:
+            raise NotLeader("the partition was opened again during the truncation")
         if fencing_token:
             self.client_state.admit(led, fencing_token)
         try:
@@ -219,11 +237,10 @@ class KeyedRecordHandler:
     async def _current_index(
         self, topic: str, partition: int, topic_id: TopicId
     ) -> PartitionKeyIndex:
-        """The index, with everything that was committed before the call."""
+        """The index, once its replica has applied all that was committed before the call."""
         led = self.lead(topic, partition, topic_id)
         index = self._index_of(led, topic)
         await led.read_barrier()
-        await index.catch_up()
         return index
 
     def _index_of(self, led: LedPartition, topic: str) -> PartitionKeyIndex:
@@ -244,9 +261,19 @@ class KeyedRecordHandler:
 
     async def _earlier(
         self, led: LedPartition, index: PartitionKeyIndex, draft: Draft, known: KnownRecordId
-    ) -> KeyedAck:
-        """The result of the earlier request with the same record ids, once it is committed."""
-        batch = await index.batch_at(known.offset)
+    ) -> KeyedAck | None:
+        """The result of the earlier request with the same record ids, once it is committed. None:
+        its record was erased or deleted since, so the append has to be checked again."""
+        start_offset = start_of(led.replica)
+        try:
+            if await _is_erased(led, index, known.record_offset):
+                await index.forget_record_id(known.record_id, known.record_offset)
+                return None
+            batch = await index.batch_at(known.offset)
+        except OffsetOutOfRange:
+            if start_of(led.replica) == start_offset:
+                raise
+            return None
         await self._commit_through(led, batch.header.index)
         versions = earlier_versions(batch, known.offset, draft)
         if versions is None:

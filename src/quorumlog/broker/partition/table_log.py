@@ -11,6 +11,7 @@ the deletion. The seal is a checkpoint with a reserved name, so every later lead
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from quorumlog.broker.partition.client_state import seal_checkpoint
@@ -18,6 +19,7 @@ from quorumlog.broker.partition.client_state_commands import SetCheckpoint, clie
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.errors import Corrupt, NotLeader
 from quorumlog.log.format.batch import Batch, Draft
+from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.rows import committed_batches
 from quorumlog.types import Offset, RaftGroupId
@@ -81,9 +83,10 @@ class PartitionTableLog:
     def tombstones_before(self) -> int:
         return self._partition.machine.compaction.tombstones_before
 
-    def read(self, offset: int, max_bytes: int) -> tuple[Sequence[Batch], int]:
+    async def read(self, offset: int, max_bytes: int, work: Work) -> tuple[Sequence[Batch], int]:
+        read = partial(committed_batches, self.replica.log, offset, max_bytes, self.end)
         try:
-            return committed_batches(self.replica.log, offset, max_bytes, self.end)
+            return await self.replica.read(read, work)
         except Corrupt as error:
             # If the replica is going to be repaired, the client should ask another node.
             if not self._report_damage(self.replica.group, error):

@@ -9,7 +9,6 @@ The abort names the transaction by its ``after_revision``. So it changes nothing
 arrived meanwhile, and never ends the producer's next transaction.
 """
 
-import asyncio
 from itertools import islice
 from typing import Final
 
@@ -25,13 +24,13 @@ from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, SHARED_GRO
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.transaction_keys import Ending
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.server import TableServer
 from quorumlog.types import RaftGroupId
 
 _log = get_logger(__name__)
 
 _PER_QUESTION: Final = 100
-_GROUPS_PER_TURN: Final = 1000
 _LOGGED_CHARACTERS: Final = 300
 
 
@@ -78,13 +77,12 @@ class Sweeper:
     async def _held_in_shared(self, server: TableServer) -> dict[Held, int]:
         shared, state = self._broker.tables.shared(server), server.replica.state
         found = {}
-        for count, scope in enumerate(scopes_of(state), 1):
+        for scope in scopes_of(state):
             for transaction in transactions_in(state, scope):
                 group = shared.name_at(scope)
                 if group is not None:
                     found[Held(group, *transaction)] = 0
-            if count % _GROUPS_PER_TURN == 0:
-                await asyncio.sleep(0)
+            await defer_if_long(Work.MAINTENANCE)
         return found
 
     async def _unknown_among(self, transactions: list[Held]) -> list[Held]:
