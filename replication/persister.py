@@ -278,6 +278,11 @@ class Persister:
 
     # -- saves and flushes ---------------------------------------------------------------------
 
+    async def wait_for_save(self, timeout_s: float) -> None:
+        """Return when the save in progress has ended in any way, or after ``timeout_s``."""
+        if self._saving is not None:
+            await asyncio.wait([self._saving], timeout=timeout_s)
+
     def _save(self) -> None:
         """Save term and vote on their executor."""
         hard_state, self._hard_state = self._hard_state, None

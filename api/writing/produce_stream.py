@@ -4,7 +4,6 @@ Each side reports with ``takes_packed`` that it accepts this. Clients and nodes 
 not, and get one per message.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
@@ -25,6 +24,7 @@ from quorumlog.log.format.batch import CODEC_NONE
 from quorumlog.log.format.compression import stated_size
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 METHOD: Final = "/quorumlog.v1.Log/ProduceStream"
@@ -33,8 +33,10 @@ _REPORTED_S: Final = 0.05
 """The client learns of delays by quotas when they add up to this time."""
 
 _TURN_BYTES: Final = 256 * 1024
-"""Other tasks run after the batches of a message have been decompressed or converted to this
-size."""
+"""A step ends when its batches have this size, or were decompressed or converted to it."""
+
+_BULK_BYTES: Final = 64 * 1024
+"""After a message of this size, the stream waits for a step before it takes the next one."""
 
 _MORE: Final = attrgetter("more")
 
@@ -42,10 +44,10 @@ _MORE: Final = attrgetter("more")
 class ProduceStream:
     """One call of ProduceStream.
 
-    The requests of a message are submitted in one turn of the event loop, so that they share a
-    flush and a message to each follower. Only two kinds of batches can end the turn: compressed
-    ones, because a few bytes can take some milliseconds to decompress, and those that the broker
-    converts for the setting ``compression``.
+    The requests of a message are submitted at once, so that they share a flush and a message to
+    each follower. A stream with much data continues in steps of the scheduler, and submits nothing
+    in between, which keeps the order. Compressed batches count with their plain size, because a few
+    bytes can take some milliseconds to decompress.
     """
 
     def __init__(
@@ -139,15 +141,19 @@ class ProduceStream:
                 # The work is unknown for a frame that does not state its size, or was refused.
                 stated_bytes = None if draft is None else stated_size(draft.body)
                 plain_bytes += stated_bytes or _TURN_BYTES
+            else:
+                plain_bytes += size_bytes
             if plain_bytes + broker.converted_bytes - converted_before >= _TURN_BYTES:
-                self._pipeline.add(submissions)
-                return partial(self._submit_later, requests, arrived_s)
-        return self._pipeline.add(submissions)
+                break
+        pause = self._pipeline.add(submissions)
+        if plain_bytes + broker.converted_bytes - converted_before < _BULK_BYTES:
+            return pause
+        return partial(self._submit_later, requests, arrived_s)
 
     async def _submit_later(
         self, requests: Iterator[pb.ProduceRequest], arrived_s: float
     ) -> Pause | None:
-        await asyncio.sleep(0)
+        await defer(Work.BULK_WRITE)
         return self._submit(requests, arrived_s)
 
     def _respond(self, answered: list[Submission]) -> list[pb.ProduceResponse]:

@@ -49,7 +49,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger, text_of
-from quorumlog.runtime.scheduler import Work
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -206,6 +206,7 @@ class LocalReplicaReconciler:
         if not self._has_listed_stored and not await self._list_stored():
             waits_s.append(_LIST_RETRY_S)
         for group in tuple(self._removed):
+            await defer(Work.MAINTENANCE)
             await self._attempt(group, partial(self._remove, group))
         if not await self._release_unassigned():
             waits_s.append(_CONFIRMED_POLL_S)
@@ -418,7 +419,7 @@ class LocalReplicaReconciler:
         for first in range(0, len(due), ROUND_SIZE):
             await self._open_round(deque(due[first : first + ROUND_SIZE]))
             await self._elections.end_round()
-        await self._elections.end_round()
+        await self._elections.finish()
 
     def _provoke_leaders_of_outdated(self) -> bool:
         """Returns whether a replica takes itself for the only voter, although its partition has
@@ -436,14 +437,17 @@ class LocalReplicaReconciler:
         return has_any
 
     async def _open_round(self, due: deque[tuple[RaftGroupId, LogConfig]]) -> None:
-        """Open the partitions in ``due``, ``_OPENED_AT_ONCE`` at a time."""
+        """Open the partitions in ``due``, ``_OPENED_AT_ONCE`` at a time, while an earlier round
+        has its elections."""
 
         async def open_due() -> None:
             while due:
                 group, config = due.popleft()
+                await defer(Work.MAINTENANCE)
                 await self._attempt(group, partial(self._ensure_open, group, config))
 
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._elections.campaign())
             for _ in range(min(len(due), _OPENED_AT_ONCE)):
                 tasks.create_task(open_due())
 

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.scheduler import Work, defer
 
 ROUND_SIZE: Final = 48
 """Partitions in a round."""
@@ -25,6 +26,10 @@ ROUND_LIMIT_S: Final = 1.0
 _CAMPAIGNS_S: Final = (0.02, 0.1)
 """If there is only one round, the preferred leader starts an election at these times, unless there
 is a leader. The other nodes open their replicas at the same time."""
+
+_SAVE_S: Final = 0.005
+"""The next election begins when the vote of the last one is saved, or after this time. A whole
+round at once would occupy the threads that also flush the journal."""
 
 _POLL_S: Final = 0.01
 
@@ -58,13 +63,25 @@ class FirstElections:
             replica.expect_campaign()
 
     async def end_round(self) -> None:
-        """Start the elections of the previous round. Call it once more after the last round."""
+        """Wait until the elections of the previous round are due."""
         if self._opened:
             await _wait_for_leaders(self._electing)
         self._electing, self._opened, self._opening = self._opened, self._opening, []
+
+    async def campaign(self) -> None:
+        """Start the elections that are due. The next round may be opened meanwhile."""
         for replica, is_preferred in self._electing:
             if is_preferred:
+                await defer(Work.MAINTENANCE)
                 _campaign(replica)
+                replica.driver.drain()
+                await replica.persister.wait_for_save(_SAVE_S)
+
+    async def finish(self) -> None:
+        """Start the remaining elections, after the last round has ended."""
+        await self.campaign()
+        await self.end_round()
+        await self.campaign()
 
 
 def _campaign(replica: Replica) -> None:
