@@ -64,7 +64,13 @@ from quorumlog.protocol.surroundings import (
 from quorumlog.runtime.collector import tune_garbage_collector
 from quorumlog.runtime.logger import set_level
 from quorumlog.runtime.loop_thread import new_event_loop
-from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
+from quorumlog.runtime.system import (
+    SystemClock,
+    SystemDisk,
+    SystemFile,
+    descriptor_limit,
+    shorten_switch_interval,
+)
 
 _CHECK_S: Final = 0.1
 """The interval at which a node checks that its directory and its sockets are still in place."""
@@ -92,6 +98,7 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
     config = config_of(path)
     logging.basicConfig(format="%(asctime)s %(process)d %(levelname)s %(message)s")
     set_level(config.log_level or "warning")
+    shorten_switch_interval()
     tune_garbage_collector()
     gc.enable()
     disk = SystemDisk()

@@ -20,7 +20,7 @@ from quorumlog.node.systemd import SupervisedNode
 from quorumlog.quoting import escaped
 from quorumlog.runtime.collector import tune_garbage_collector
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
-from quorumlog.runtime.system import raise_descriptor_limit
+from quorumlog.runtime.system import raise_descriptor_limit, shorten_switch_interval
 
 FAILED: Final = 1
 WRONG_CONFIGURATION: Final = 2
@@ -122,6 +122,7 @@ async def serve(
     node: Node, stop: asyncio.Event, on_start: Callable[[Node], None] = lambda node: None
 ) -> int:
     """Run ``node`` until ``stop`` is set. Raises its failure."""
+    shorten_switch_interval()
     tune_garbage_collector(asyncio.get_running_loop())
     await node.start()
     on_start(node)

@@ -45,6 +45,7 @@ _CONNECTION_STRING = r"""
     | ^[^/:@]*:.*@                                          # user:password@host
 """
 """Matches the address of a database server, in the forms of the usual drivers."""
+_SWITCH_INTERVAL_S = 0.0003
 _LOCK_ATTEMPTS = 1000
 _COARSEST_TIME_NS = 3_000_000_000
 """Longer than the resolution of timestamps in any file system: 4 ms in ext4, 2 s in FAT."""
@@ -461,6 +462,12 @@ def raise_descriptor_limit() -> None:
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
             return
+
+
+def shorten_switch_interval() -> None:
+    """Let a computing thread release the GIL sooner. By default, the event loop waits 5 ms for it
+    after each system call, and a write needs several. Only a node's own process calls this."""
+    sys.setswitchinterval(_SWITCH_INTERVAL_S)
 
 
 def _lock_exclusively(descriptor: int) -> None:

@@ -44,6 +44,7 @@ async def test_serve_has_the_default_port_unless_it_is_off(
         addresses.append(node.http_address)
         node.failed.set()
 
+    monkeypatch.setattr(main, "shorten_switch_interval", lambda: None)
     monkeypatch.setattr(main, "tune_garbage_collector", lambda loop: None)
     config = node_in(tmp_path, http=http, listen=f"{default_address[0]}:0").config
     assert await main.serve(Node(main.with_http(config)), asyncio.Event(), on_start) == 0
