@@ -114,7 +114,7 @@ class ProduceStream:
         """Pass ``requests`` to the broker. If that takes long, the pause submits the rest."""
         broker, limits = self._broker, self._limits
         needs_checks = self._call.needs_checks
-        converted_before, plain_bytes = broker.converted_bytes, 0
+        converted_before, plain_bytes, work_bytes = broker.converted_bytes, 0, 0
         submissions: list[Submission] = []
         for request in requests:
             batch, topic, number = request.batch, request.topic, request.partition
@@ -143,10 +143,11 @@ class ProduceStream:
                 plain_bytes += stated_bytes or _TURN_BYTES
             else:
                 plain_bytes += size_bytes
-            if plain_bytes + broker.converted_bytes - converted_before >= _TURN_BYTES:
+            work_bytes = max(plain_bytes, broker.converted_bytes - converted_before)
+            if work_bytes >= _TURN_BYTES:
                 break
         pause = self._pipeline.add(submissions)
-        if plain_bytes + broker.converted_bytes - converted_before < _BULK_BYTES:
+        if work_bytes < _BULK_BYTES:
             return pause
         return partial(self._submit_later, requests, arrived_s)
 

@@ -19,6 +19,7 @@ from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle
 from support.requests import produce
+from support.steps import let_steps_take
 
 
 class Stream:
@@ -113,6 +114,7 @@ async def test_other_tasks_run_only_after_a_large_compressed_batch_in_a_pack(
     for request in requests[:2]:
         frame = compress(request.batch.body)
         request.batch.MergeFrom(pb.Batch(body=frame, body_crc=crc32c(frame), codec=CODEC_ZSTD))
+    let_steps_take(0.001)
     assert await submitted_between_turns(cluster, service, requests) == counts
 
 
@@ -124,6 +126,7 @@ async def test_other_tasks_run_between_large_batches_that_the_node_compresses(
     requests = [produce(b"a" * size_bytes, request_id=number) for number in range(4)]
     for request in requests:
         request.topic = "packed"
+    let_steps_take(0.001)
     assert await submitted_between_turns(cluster, service, requests) == counts
 
 
