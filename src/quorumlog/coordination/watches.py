@@ -10,6 +10,7 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import UndecodableValue, WrongContext
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import checks
+from quorumlog.runtime.pacer import Pacer
 
 HOLD_S: Final = 5.0
 """The leader holds a call that waits for at most this time. Then the client sends another one."""
@@ -27,6 +28,7 @@ class AsyncWatch(Generic[V]):
         self._request = request
         self._events: deque[pb.Event] = deque()
         self._is_polling = False
+        self._pacer = Pacer()
 
     @property
     def next_revision(self) -> int:
@@ -49,6 +51,10 @@ class AsyncWatch(Generic[V]):
         return self
 
     async def __anext__(self) -> Change[V]:
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await pacer.pace()
         while not self._events:
             await self._fetch(HOLD_S)
         return self._values.change(self._events.popleft())

@@ -9,6 +9,7 @@ from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
 from quorumlog.eventstore.selection import EventFilter
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
@@ -122,6 +123,7 @@ class AsyncSubscription:
         self._chosen = chosen
         self._events_of = events_of
         self._opened: tuple[AsyncRecordReader, Inbox] | None = None
+        self._pacer = Pacer()
         self._cursor = EventCursor()
 
     @property
@@ -142,6 +144,7 @@ class AsyncSubscription:
             TimedOut: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
+        await self._pacer.pace()
         await self._cursor.wait(partial(self._fill, argument(timeout_s)))
         return self._cursor.take_all()
 
@@ -186,6 +189,10 @@ class AsyncSubscription:
         return self
 
     async def __anext__(self) -> Item:
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await pacer.pace()
         if (item := self._cursor.take()) is None:
             await self._cursor.wait(self._fill)
             if (item := self._cursor.take()) is None:

@@ -11,6 +11,7 @@ from types import AsyncGeneratorType
 from typing import Any, TypeVar, cast
 
 from quorumlog.errors import Closed
+from quorumlog.runtime.pacer import Pacer
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -86,17 +87,26 @@ class _Read(chain[Any]):
 
 
 class _AsyncRead(AsyncGenerator[Any, None]):
-    """The same for an asynchronous generator."""
+    """The same for an asynchronous generator. It also lets other tasks run during a long page."""
 
     def __init__(self, source: Any, watch: Callable[[_End, Any], Any]) -> None:
         self._end = _End()
+        self._pacer = Pacer()
         self._source: AsyncGenerator[Any, None] = source
         self._items: AsyncGeneratorType[Any, None] = watch(self._end, source)
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
         if self._items.ag_frame is None:
             self._end.check()
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            return self._next_after_pause()
         return self._items.asend(None)
+
+    async def _next_after_pause(self) -> Any:
+        await self._pacer.pace()  # outside of the generator, which a cancellation would end
+        return await self._items.asend(None)
 
     async def asend(self, value: None) -> Any:
         return await anext(self)

@@ -5,7 +5,7 @@ callbacks for each *rebalance*: a change of the partitions that are assigned to 
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from math import inf
 from typing import Final, Generic, NamedTuple, Self
@@ -22,6 +22,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, QuorumlogError, TimedOut
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
@@ -90,6 +91,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         self._callbacks = callbacks
         self._cursor = member.cursor
         self._handling = Handling()
+        self._pacer = Pacer()
         self._closing = asyncio.Lock()
         self._closer: object = None
         for name, callback in callbacks._asdict().items():
@@ -152,6 +154,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await self._pace()
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
         if now_s() >= member.step_at_s:
@@ -178,6 +184,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return batch
 
     async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await self._pace()
         if self._member.now_s() >= self._member.step_at_s:
             self._cursor.clear()
         while (batch := self._cursor.take_batch(self._handling)) is None:
@@ -192,6 +202,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
         for which the next call raises."""
         max_records = checks.number("max_records", max_records)
+        self._member.mark_processed()
+        await self._pacer.pace()
         if not await self._step(timeout_s, max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
@@ -211,6 +223,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """Whether :meth:`stop` was called, or a consumer without ``follow`` has reached its end.
         A loop around ``getmany`` checks it."""
         return self._cursor.is_stopped or self._member.is_at_end
+
+    def _pace(self) -> Awaitable[None]:
+        self._cursor.first_page()  # a commit during the pause covers the last record
+        return self._pacer.pace()
 
     async def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""

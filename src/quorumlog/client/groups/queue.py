@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Final, Generic, Self
+from typing import Generic, Self
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
@@ -50,11 +50,9 @@ from quorumlog.protocol.names import (
 )
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
-
-_TURN_S: Final = 0.005
-"""Handlers that never wait let the event loop run at this interval."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +91,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         self._session: Session | None = None
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._waiting = 0
-        self._turn_at_s = 0.0
+        self._pacer = Pacer()
         self._error: QuorumlogError | None = None
         self._tasks = Tasks()
         self._opening = asyncio.Lock()
@@ -281,9 +279,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         """Return the next job, for both clients. Raises StopAsyncIteration after ``stop``."""
         if not self._is_open:
             await self.open()
-        if (now_s := self._port.now_s()) >= self._turn_at_s:
-            await asyncio.sleep(0)
-            self._turn_at_s = now_s + _TURN_S
+        await self._pacer.pace()
         while not self._is_stopped:
             session = self._session
             if session is not None and session.received and session.lease.is_valid:

@@ -378,7 +378,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._buffer.size_bytes += len(record)
         self._add(record, key, partition, on_delivery)
         if self._buffer.size_bytes >= self._turn_end_bytes:
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # the senders take the batches
 
     async def submit_many(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None

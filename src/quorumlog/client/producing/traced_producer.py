@@ -5,7 +5,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.producing.callbacks import OnDelivery, default_callback
@@ -14,11 +14,9 @@ from quorumlog.client.producing.partition_sender import SenderServices
 from quorumlog.client.producing.producer import Producer, ProducerOptions, SubmittedRun
 from quorumlog.codec import encoded
 from quorumlog.errors import QuorumlogError
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordLike, V
-
-_TURN_RECORDS: Final = 64
-"""``produce`` lets the event loop run after this number of records, whose spans take some ms."""
 
 
 class TracedProducer(Producer[V]):
@@ -37,7 +35,7 @@ class TracedProducer(Producer[V]):
     ) -> None:
         super().__init__(topic, services, options, on_closed)
         self._tracer = hooks.tracer
-        self._traced_records = 0
+        self._pacer = Pacer()
         self._shares_futures = True
 
     async def submit(
@@ -87,9 +85,7 @@ class TracedProducer(Producer[V]):
         except BaseException as error:
             deliver.end_span(error)
             raise
-        self._traced_records += 1
-        if self._traced_records % _TURN_RECORDS == 0:
-            await asyncio.sleep(0)
+        await self._pacer.pace()
 
     async def _submit_runs(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
