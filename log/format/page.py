@@ -49,6 +49,9 @@ from quorumlog.types import Buffer
 PAGE_RECORDS: Final = 500
 """A page ends with the batch that gives it this many offsets. A batch is never divided."""
 
+_PAGE_OBJECT_BYTES: Final = 900
+_BATCH_OBJECT_BYTES: Final = 200
+_PACKED_BATCH_BYTES: Final = 32
 _ONE_RECORD: Final = [1]
 _FIRST: Final = slice(0, 1)
 _NO_END: Final = 1 << 65
@@ -129,6 +132,11 @@ class Page:
     @property
     def size_bytes(self) -> int:
         return HEADER_SIZE * len(self.counts) + sum(map(len, self.bodies))
+
+    @property
+    def overhead_bytes(self) -> int:
+        """An estimate of the memory that its objects take beyond ``size_bytes``."""
+        return _PAGE_OBJECT_BYTES + _BATCH_OBJECT_BYTES * len(self.counts)
 
     @property
     def offset_count(self) -> int:
@@ -256,6 +264,10 @@ class _PackedPage(Page):
     @property
     def size_bytes(self) -> int:
         return len(self._table) + len(self._joined_bodies)
+
+    @property
+    def overhead_bytes(self) -> int:
+        return _PAGE_OBJECT_BYTES + _PACKED_BATCH_BYTES * len(self.counts)
 
     def _bodies_from(self, number: int) -> bytes:
         return self._joined_bodies[sum(self._lengths[:number]) :]

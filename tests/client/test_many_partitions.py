@@ -8,6 +8,7 @@ import pytest
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
 from quorumlog.client.consuming import tail
+from quorumlog.client.consuming.budget import Account, Budget
 from quorumlog.client.consuming.rotation import FillFactor, Rotation
 from quorumlog.client.producing.identities import SHARED_S
 from quorumlog.client.producing.link import HOLD_S
@@ -305,6 +306,7 @@ async def test_the_error_of_one_listed_partition_names_it_and_a_request_has_a_li
 def test_the_ready_partition_with_the_oldest_turn_comes_first():
     class Reader:
         pages = ("page",)
+        account = Account(Budget(1, 1, lambda: None))
 
     rotation = Rotation(head_start=None, on_change=lambda: None)
     a, b, c, d = readers = [Reader() for _ in range(4)]

@@ -13,7 +13,7 @@ from quorumlog.broker.metadata import deleted, model, permissions, quotas
 from quorumlog.broker.partition import client_state, producer_snapshot, transaction_values
 from quorumlog.broker.transactions import limits as transactions
 from quorumlog.client import defaults
-from quorumlog.client.consuming import topic_finder
+from quorumlog.client.consuming import budget, topic_finder
 from quorumlog.client.producing import deduplication
 from quorumlog.eventstore import limits as events
 from quorumlog.eventstore.aggregates import cache
@@ -45,7 +45,8 @@ CONSTANTS: dict[str, list[float]] = {
     "producer buffer": [defaults.DEFAULT_BUFFER_BYTES],
     "idempotent producers of a partition": [producer_snapshot.MAX_PRODUCERS],
     "fetch response": [Limits().fetch_bytes, Limits().max_fetch_bytes],
-    "consumer prefetch": [defaults.DEFAULT_PREFETCH_BYTES],
+    "consumer prefetch": [defaults.DEFAULT_PREFETCH_BYTES, budget.SLOW_PREFETCH_BYTES],
+    "consumer memory": [budget.LIMIT_BYTES, budget.RESERVE_BYTES],
     "topics of a prefix or a group member": [topic_finder.MAX_TOPICS],
     "`contains` filter": [read_filter.MAX_CONTAINS_BYTES],
     "checkpoint name": [client_state.MAX_CHECKPOINT_NAME_BYTES],

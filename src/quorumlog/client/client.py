@@ -594,6 +594,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             follow: wait for new records at the end of the log, and for an offset in ``end``.
             max_bytes: approximate size of the server's messages.
             prefetch_bytes: maximum size of the records that wait in memory, for each partition.
+                All partitions share 48 MiB, or this size if it is larger.
             retry_timeout_s: time after which a partition that cannot be read raises an error.
             checkpoint: name under which ``Consumer.commit`` stores positions. Where it has one,
                 reading begins there and not at ``start``.
@@ -655,7 +656,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             fencing_token,
             read_filter,
         )
-        return self._consume(topic, partitions, start, options, Wakeup())
+        return self._consume(topic, partitions, start, options, Wakeup(max_bytes, prefetch_bytes))
 
     def group_consumer(
         self,

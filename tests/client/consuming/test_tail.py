@@ -105,7 +105,7 @@ def test_a_response_for_several_consumers_is_sent_once(streams, monkeypatch):
     async def test(cluster, client, consumers):
         await asyncio.sleep(1)
         await deliver(client, consumers, b"a")
-        assert shares == [3]
+        assert shares == [3, 3]  # "first" and "a"
 
     run(test)
 
@@ -205,6 +205,6 @@ def test_a_refused_stream_costs_one_call_for_each_response(monkeypatch):
             await asyncio.sleep(1)
             await deliver(client, consumers, value)
         await asyncio.sleep(1)
-        assert len(calls) == 3
+        assert len(calls) == 4  # at the start, and after each of three records
 
     run(test, 1)

@@ -223,8 +223,8 @@ class SyncConsumer(SyncRecordSource[V]):
         """Return no records of this partition until :meth:`resume`. None: of all present ones.
 
         The position stays after the last record that was returned. Records that were fetched are
-        kept, up to ``prefetch_bytes``. The consumer does not end while a paused partition has
-        records.
+        kept, unless other partitions need the memory. The consumer does not end while a paused
+        partition has records.
         """
         self._pause(lambda: self._consumer.pause(partition))
 

@@ -55,7 +55,7 @@ class ConsumerOptions(Generic[V]):
         follow: wait for new records at the end of the log. Otherwise the consumer ends there.
         max_bytes: approximate size of the server's messages, which have at least one batch.
         prefetch_bytes: maximum size of the records that wait in memory, for each partition. One
-            message may exceed it.
+            message may exceed it. All partitions share one budget (``budget.py``).
         retry_timeout_s: time after which a partition that cannot be read raises an error.
         request_timeout_s: time limit for finding the first offsets, and for a commit.
         checkpoint: name of the checkpoint to begin at, which ``commit`` moves.
@@ -147,7 +147,7 @@ class Consumer(RecordSource[V]):
     ) -> None:
         """Consumers that one task waits for share a ``wakeup``."""
         super().__init__(
-            wakeup or Wakeup(),
+            wakeup or Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             has_checkpoint=options.checkpoint is not None,
         )
@@ -164,8 +164,8 @@ class Consumer(RecordSource[V]):
         self._committer = Committer()
         self._readers: dict[int, PartitionReader[V]] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
-        self._behind: set[int] = set()
-        """The partitions that had records after the offsets that were found in them."""
+        self._listed_ends: dict[int, int] = {}
+        """The high watermarks when offsets were last looked up."""
         self._ends: dict[int, int] = {}
         self._stream_starts: dict[int, int] = {}
         """The positions at which the last Arrow stream began."""
@@ -267,20 +267,25 @@ class Consumer(RecordSource[V]):
         self._topic_id, self._partition_count = layout.id, count
         # An earlier attempt may have read the checkpoint of a topic that was deleted since.
         self._committed = {}
-        await self._begin_at(starts)
+        offsets = await self._first_offsets(starts)
         if self._committed or isinstance(self._start, Mapping):
-            self._draw_turns()
+            self._begin_in_random_order(offsets)
+        else:
+            for partition, offset in offsets.items():
+                self._begin(partition, offset)
 
-    def _draw_turns(self) -> None:
+    def _begin_in_random_order(self, offsets: Mapping[int, int]) -> None:
         """Each run of a program that continues the one before begins with another partition."""
-        ranks = {each: self._services.rng.random() for each in self._readers}
+        ranks = {each: self._services.rng.random() for each in offsets}
         for partition in sorted(ranks, key=ranks.__getitem__):
-            self._rotation.move_to_end(self._readers[partition])
-        for partition in self._behind.intersection(ranks):
-            self._wakeup.head_start.offer(self._readers[partition], ranks[partition])
+            self._begin(partition, offsets[partition])
+            if offsets[partition] < self._listed_ends[partition]:
+                self._wakeup.head_start.offer(self._readers[partition], ranks[partition])
+        self._readers = dict(sorted(self._readers.items()))
 
-    async def _begin_at(self, starts: dict[int, Start]) -> None:
-        """Begin to read at ``starts``, or at the checkpoint in partitions that have it."""
+    async def _first_offsets(self, starts: dict[int, Start]) -> dict[int, int]:
+        """The offsets of ``starts``, or of the checkpoint in partitions that have it. This also
+        finds the ends."""
         if self._options.checkpoint is not None:
             name = self._options.checkpoint
             committed = await self._client_state.checkpoint(
@@ -301,8 +306,7 @@ class Consumer(RecordSource[V]):
         for partition in seeks:
             del self._seeks[partition]
         self._ends.update(ends)
-        for partition, offset in offsets.items():
-            self._begin(partition, offset)
+        return offsets
 
     # ------------------------------------------------------------------------------ new partitions
 
@@ -326,7 +330,9 @@ class Consumer(RecordSource[V]):
         while len(self._readers) < self._partition_count:
             added = range(len(self._readers), self._partition_count)
             try:
-                await self._begin_at(dict.fromkeys(added, "earliest"))
+                offsets = await self._first_offsets(dict.fromkeys(added, "earliest"))
+                for partition, offset in offsets.items():
+                    self._begin(partition, offset)
             except QuorumlogError as error:
                 if not can_retry(error):
                     self._fail(error)
@@ -426,11 +432,11 @@ class Consumer(RecordSource[V]):
         """Return no records of this partition until :meth:`resume`. None: of all present ones.
 
         The position stays after the last record that was returned. Records that were fetched are
-        kept, up to ``prefetch_bytes``. The consumer does not end while a paused partition has
-        records.
+        kept, unless other partitions need the memory. The consumer does not end while a paused
+        partition has records.
         """
         for reader in self._chosen(partition):
-            reader.is_paused = True
+            reader.account.set_paused(True)
         self._cursor.clear()
         self._wakeup.head_start.end()
         self._wakeup.notify()
@@ -438,13 +444,13 @@ class Consumer(RecordSource[V]):
     def resume(self, partition: int | None = None) -> None:
         """Continue at the position in a paused partition. None: in all."""
         for reader in self._chosen(partition):
-            reader.is_paused = False
+            reader.account.set_paused(False)
         self._wakeup.notify()
 
     @property
     def paused(self) -> tuple[int, ...]:
         """The partitions that are paused, sorted."""
-        return tuple(each for each in self.partitions if self._readers[each].is_paused)
+        return tuple(each for each in self.partitions if self._readers[each].account.is_paused)
 
     def _chosen(self, partition: int | None) -> Iterable[PartitionReader[V]]:
         self._check_open()
@@ -549,6 +555,8 @@ class Consumer(RecordSource[V]):
         self._cursor.clear()
         self._wakeup.head_start.end()
         self._wakeup.notify()
+        for reader in self._readers.values():
+            reader.account.close()  # the consumers of other topics may share the budget
         await self._tasks.close()
         self._on_closed(self)
 
@@ -560,6 +568,9 @@ class Consumer(RecordSource[V]):
         """Return the next pages that have arrived. Raises as iterating does."""
         if self._closed:
             raise Closed("this consumer is closed")
+        if self._wakeup.budget.has_surplus:
+            for reader in self._rotation.paused_readers():
+                self._move(reader.partition, reader.next_offset)
         pages = self._rotation.next_pages(fill_factor * FILL_RECORDS, self._options.max_bytes)
         if pages:
             return pages
@@ -599,12 +610,16 @@ class Consumer(RecordSource[V]):
                 self._options.read_filter,
                 self._options.codec,
             ),
+            self._wakeup.budget,
             self._rotation.note_change,
             self._update_partition_count,
         )
         if partition in self._readers:
             self._rotation.replace(self._readers[partition], reader)
         else:
+            reader.high_watermark = self._listed_ends[
+                partition
+            ]  # for the lag before its first call
             self._rotation.move_to_end(reader)
         self._readers[partition] = reader
         self._reading[partition] = self._tasks.start(
@@ -632,7 +647,7 @@ class Consumer(RecordSource[V]):
         timeout_s = min(self._options.request_timeout_s, self._options.retry_timeout_s)
         lists = OffsetLists(self._services.leader_calls, self.topic, self._topic_id, timeout_s)
         found = await lists.find_all(starts)
-        self._behind.update(at for at, each in found.items() if each.offset < each.high_watermark)
+        self._listed_ends.update({at: each.high_watermark for at, each in found.items()})
         return {partition: each.offset for partition, each in found.items()}
 
 

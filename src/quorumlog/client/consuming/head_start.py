@@ -38,6 +38,7 @@ class HeadStart:
         if rank < self._rank and not self.is_over:
             self._stop_waiting()
             self._chosen, self._rank = reader, rank
+            reader.account.has_head_start = True
             self._timer = asyncio.get_running_loop().call_later(HEAD_START_S, self._time_out)
 
     def admits(self, reader: PartitionReader[Any]) -> bool:
@@ -62,6 +63,8 @@ class HeadStart:
         self._on_timeout()
 
     def _stop_waiting(self) -> None:
+        if self._chosen is not None:
+            self._chosen.account.has_head_start = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -52,7 +52,9 @@ class MultiTopicConsumer(RecordSource[V]):
     ) -> None:
         """Use ``client.multi_topic_consumer``."""
         super().__init__(
-            Wakeup(), is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
+            Wakeup(options.max_bytes, options.prefetch_bytes),
+            is_bounded=options.is_bounded,
+            has_checkpoint=options.checkpoint is not None,
         )
         self._finder = finder
         self._start = start
@@ -300,6 +302,9 @@ class MultiTopicConsumer(RecordSource[V]):
         return None
 
     def _ready_pages(self) -> list[RecordPage[V]]:
+        if self._rotation:
+            # Otherwise each topic would keep its last pages until its next turn.
+            self._rotation[-1]._rotation.release_finished()
         for consumer in self._rotation:
             try:
                 pages = consumer._ready_pages(self._fill_factor)

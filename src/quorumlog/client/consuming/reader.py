@@ -4,6 +4,9 @@ The reader checks the CRC-32C checksums of the header and the body, which the pr
 skips records that were delivered before, and keeps the others as pages for the consumer.
 Of offsets that compaction or a filter has removed it keeps only the range, so that the position can
 pass them.
+
+It reads a backlog with calls that never wait at the end of the log, each within an allowance of the
+consumer's budget (``budget.py``). At the end it waits on the node's shared stream (``tail.py``).
 """
 
 import asyncio
@@ -11,10 +14,13 @@ import random
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, Generic
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
+from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
+from quorumlog.client.consuming.fetch_calls import fetch_request
 from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
@@ -22,7 +28,7 @@ from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry
 from quorumlog.client.routing.routes import Routes
-from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     Closed,
@@ -45,7 +51,7 @@ from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tracing import hooks
-from quorumlog.types import MAX_PACKED_BYTES, V
+from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V
 
 _log = get_logger(__name__)
 
@@ -101,6 +107,7 @@ class PartitionReader(Generic[V]):
     Attributes:
         position: only the consumer's cursor moves it. A ``seek`` replaces the reader.
         pages: each stays here until the position has passed it.
+        account: its part of ``budget``. The consumer closes it when it drops the reader.
     """
 
     def __init__(
@@ -111,6 +118,7 @@ class PartitionReader(Generic[V]):
         offset: int,
         services: ReaderServices,
         options: ReaderOptions[V],
+        budget: Budget,
         on_ready: "Callable[[PartitionReader[V]], None]",
         on_partitions: Callable[[int], None] | None = None,
     ) -> None:
@@ -120,7 +128,7 @@ class PartitionReader(Generic[V]):
         self.high_watermark = 0
         self.position = Position(offset)
         self.pages: deque[RecordPage[V]] = deque()
-        self.is_paused = False
+        self.account = Account(budget)
         self.topic = topic
         self._topic_id = topic_id
         self._fetched_offset = offset
@@ -128,8 +136,13 @@ class PartitionReader(Generic[V]):
         self._options = options
         self._on_ready = on_ready
         self._on_partitions = on_partitions
-        self._ready_bytes = 0
-        """The size of the pages that no cursor has had."""
+        self._budget = budget
+        self._max_unread_bytes = (
+            min(options.prefetch_bytes, SLOW_PREFETCH_BYTES) + tail.MAX_UNREAD_BYTES
+        )
+        self._has_tail = False
+        self._has_failed = False
+        """No response has arrived since the last failure."""
         self._released_offset = offset
         self._removed: dict[int, int] = {}
         """The end of each range of removed offsets around the pages, by its start."""
@@ -167,14 +180,14 @@ class PartitionReader(Generic[V]):
     def note_delivered(self, page: RecordPage[V]) -> None:
         """A cursor gets ``page`` for the first time. Count it, and make room for the next."""
         page.is_delivered = True
-        self._ready_bytes -= page.size_bytes
+        self.account.ready_bytes -= page.size_bytes
         if self._metrics is not None:
             self._metrics.consumed(self.topic, page.remaining_count, page.size_bytes)
         if hooks.tracer is not hooks.NO_TRACER:
             for batch in page.batches():
                 with hooks.tracer.receive(self.topic, self.partition, self._options.group) as span:
                     span.received([batch])
-        if self._space_freed is not None and self._ready_bytes < self._options.prefetch_bytes:
+        if self._space_freed is not None and self.account.wants_more:
             if not self._space_freed.done():
                 self._space_freed.set_result(None)
             self._space_freed = None
@@ -184,6 +197,8 @@ class PartitionReader(Generic[V]):
         self.pages.popleft()
         self._removed.pop(self._released_offset, None)
         self._released_offset = page.end
+        if page.held_bytes:
+            self.account.release(page.held_bytes)
 
     def raise_error(self) -> None:
         """Raise the error that has ended the reader, if there is one."""
@@ -221,7 +236,6 @@ class PartitionReader(Generic[V]):
         avoid: str | None = None
         self._progress_s = self._clock.time()
         while not self.ended:
-            before = self._progress_s
             address = ""
             try:
                 address = await self._services.routes.leader(
@@ -233,8 +247,9 @@ class PartitionReader(Generic[V]):
                 failure = error
             if self._metrics is not None and address:
                 self._metrics.requests.errors[_METHOD, failure.reason].value += 1
-            if self._progress_s > before:
+            if not self._has_failed:
                 backoff.reset()
+            self._has_failed = True
             fresh = backoff.fresh
             delay_s = backoff.next_s()
             await self._note_failure(address, failure, self._clock.time() + delay_s)
@@ -274,53 +289,122 @@ class PartitionReader(Generic[V]):
             raise error
 
     async def _stream_from(self, address: str) -> None:
-        """Read from one node until its stream ends. Sets ``ended`` at the end of the log.
+        """Read from one node, until the reader has ended or knows of another leader.
 
-        A reader that has caught up moves from its own stream to the node's ``Tail`` stream, which
-        all such readers of the client share (``tail.py``). One of many readers begins there.
+        A reader that has caught up moves to the node's ``Tail`` stream, which all such readers of
+        the client share. One of many readers begins there, unless it was reading a backlog.
         """
         if not self._options.follow:
-            await self._read_own_stream(address)
+            if await self._catch_up(address):
+                self.ended = True
             return
         with self._services.tails.reading_from(address) as is_one_of_many:
-            if is_one_of_many:
+            is_behind = self._has_read and self._fetched_offset < self.high_watermark
+            if is_one_of_many and not is_behind:
                 await self._read_shared_stream(address)
-            if not self.ended:
-                await self._read_own_stream(address)
-            if not self.ended:
-                await self._read_shared_stream(address)
+            while await self._catch_up(address):
+                if not (self._has_tail and await self._read_shared_stream(address)):
+                    await self._read_own_stream(address)
 
-    async def _read_own_stream(self, address: str) -> None:
-        """Read with Consume, until the reader has ended or the shared stream suits it."""
-        connection = self._services.nodes.connection(address)
-        stream = connection.stream(_METHOD, pb.FetchResponse, self._request())
+    async def _catch_up(self, address: str) -> bool:
+        """Read up to the end of the log. False: the reader has ended, or the leader has changed."""
+        ready_leader = partial(
+            self._services.routes.ready_leader, self.topic, self.partition, self._topic_id
+        )
+        leader = ready_leader()
+        self._budget.behind.add(self.account)
         try:
-            while True:
-                try:
-                    async with asyncio.timeout(self._silence_limit_s):
-                        response = await stream.receive()
-                except TimeoutError as error:
-                    raise self._silence_of(address) from error
-                if response is None:
+            while not self.ended:
+                asked_s = self._clock.time()
+                while not self.account.wants_more:
+                    self._space_freed = asyncio.get_running_loop().create_future()
+                    await self._space_freed
+                async with self.account.allowance(address, is_retry=self._has_failed) as size_bytes:
+                    # The time that the program takes for its records does not count as an outage.
+                    self._progress_s += self._clock.time() - asked_s
+                    if ready_leader() not in (None, leader, address):
+                        return False
+                    is_older = self._budget.nodes[address].has_allowance is False
+                    # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
+                    read = self._fetch if is_older and not self._has_failed else self._consume
+                    if await read(address, size_bytes):
+                        return not self.ended
+            return False
+        finally:
+            self._budget.behind.discard(self.account)
+
+    async def _consume(self, address: str, allowance_bytes: int) -> bool:
+        """Make one call, and return whether the reader has caught up."""
+        request = self._request(follow=False)
+        request.allowance_bytes = allowance_bytes
+        stream = self._services.nodes.connection(address).stream(_METHOD, pb.FetchResponse, request)
+        try:
+            response = await self._receive(stream, address)
+            if response is None:
+                raise Unavailable(f"{address} ended the stream")
+            self._budget.note_node(address, has_allowance=response.has_allowance)
+            while response is not None and self._accept(response) and not self.ended:
+                self._budget.note_withheld(response.withheld_bytes)
+                if self._has_caught_up(response):
+                    return True
+                if not response.has_allowance and response.batches:
                     break
-                self._accept(response)
-                if self.ended:
-                    return
-                await self._wait_for_space()
-                if self._suits_tail(response):
-                    return
+                response = await self._receive(stream, address)
+            return False
         finally:
             stream.cancel()
-        if self._options.follow:
-            raise Unavailable(f"{address} ended the stream")
-        self.ended = True
 
-    async def _read_shared_stream(self, address: str) -> None:
-        """Subscribe, and wait until the subscription ends. The link delivers the responses."""
-        request = self._request()
+    async def _fetch(self, address: str, allowance_bytes: int) -> bool:
+        """As :meth:`_consume`, for a node before release 0.6, whose stream would not end."""
+        size_bytes, wanted = min(allowance_bytes, MAX_MESSAGE_BYTES), self._options.read_filter
+        request = fetch_request(
+            self.topic, self.partition, self._fetched_offset, size_bytes, 0, wanted
+        )
+        request.topic_id = self._topic_id
+        response = await self._services.nodes.connection(address).unary(
+            LOG_SERVICE + "Fetch", request, pb.FetchResponse, self._silence_limit_s
+        )
+        self._budget.note_node(address, has_allowance=response.has_allowance)
+        return self._accept(response) and self._has_caught_up(response)
+
+    def _has_caught_up(self, response: pb.FetchResponse) -> bool:
+        """After a large response, a reader that follows probably has more to read."""
+        return response.next_offset >= response.high_watermark and not (
+            self._options.follow and len(response.batches) > MAX_PACKED_BYTES
+        )
+
+    async def _read_own_stream(self, address: str) -> None:
+        """Wait for records with Consume, at a node that lacks or has refused the shared stream."""
+        request = self._request(follow=True)
+        stream = self._services.nodes.connection(address).stream(_METHOD, pb.FetchResponse, request)
+        try:
+            while (response := await self._receive(stream, address)) is not None:
+                if not self._accept_at_end(response) or response.has_tail:
+                    return
+                del response  # the wait may be long, and the pages have a copy
+        finally:
+            stream.cancel()
+        raise Unavailable(f"{address} ended the stream")
+
+    async def _receive(
+        self, stream: Stream[pb.FetchResponse], address: str
+    ) -> pb.FetchResponse | None:
+        try:
+            async with asyncio.timeout(self._silence_limit_s):
+                return await stream.receive()
+        except TimeoutError as error:
+            raise self._silence_of(address) from error
+
+    async def _read_shared_stream(self, address: str) -> bool:
+        """Subscribe, and wait until the subscription ends. The link delivers the responses.
+
+        Returns False if the node has refused it.
+        """
+        request = self._request(follow=True)
         request.max_bytes = min(request.max_bytes, tail.MAX_UNREAD_BYTES)
         request.max_lag_bytes = tail.MAX_LAG_BYTES
-        subscription = self._services.tails.subscribe(address, request, self._accept)
+        subscription = self._services.tails.subscribe(address, request, self._accept_at_end)
+        self._budget.following[self.account] = subscription.cancel
         began_s = self._clock.time()
         try:
             while not subscription.ended.is_set():
@@ -333,53 +417,59 @@ class PartitionReader(Generic[V]):
                     async with asyncio.timeout(self._silence_limit_s - silent_s + _TIMER_STEP_S):
                         await subscription.ended.wait()
         finally:
+            del self._budget.following[self.account]
             subscription.cancel()
-        if not self.ended:
-            await self._wait_for_space()
-            if subscription.failure is not None:
-                raise subscription.failure.with_traceback(None)
+        if subscription.failure is not None and not self.ended:
+            raise subscription.failure.with_traceback(None)
+        return not subscription.is_refused
 
     def _silence_of(self, address: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"{address} sent nothing for {self._silence_limit_s:g} s")
 
-    def _request(self) -> pb.ConsumeRequest:
+    def _request(self, *, follow: bool) -> pb.ConsumeRequest:
         wanted = self._options.read_filter
         return pb.ConsumeRequest(
             topic=self.topic,
             partition=self.partition,
             start=pb.Start(offset=self._fetched_offset),
             max_bytes=self._options.max_bytes,
-            follow=self._options.follow,
+            follow=follow,
             topic_id=self._topic_id,
             filter=None if wanted is None else wanted._asdict(),
             methods=readable_methods(),
         )
 
-    def _suits_tail(self, response: pb.FetchResponse) -> bool:
-        """Whether the next responses are probably small, and the node can send them with Tail."""
+    def _accept_at_end(self, response: pb.FetchResponse) -> bool:
+        """Take a response without an allowance. Returns whether the reader wants further ones."""
         return (
-            response.has_tail
-            and self._options.follow
-            and self._fetched_offset >= response.high_watermark
-            and len(response.batches) <= MAX_PACKED_BYTES
+            self._accept(response)
+            and not self.ended
+            and self.account.ready_bytes < self._max_unread_bytes
+            and not self.account.has_more_than_its_share
         )
 
     def _accept(self, response: pb.FetchResponse) -> bool:
-        """Add the batches of ``response`` that have new records to the buffer. Returns whether the
-        reader can stay on the shared stream.
+        """Add the batches of ``response`` that have new records to the buffer. Returns False if the
+        budget has no room for them.
 
         Raises:
             ProtocolError: a batch is damaged, or offsets are missing. Earlier batches are kept.
         """
         options, pages, data = self._options, self.pages, response.batches
         self._progress_s = self._clock.time()
+        self._has_failed, self._has_tail = False, response.has_tail
         self.high_watermark = response.high_watermark
         if self._on_partitions is not None and (partitions := response.topic_partitions):
             self._on_partitions(partitions)
+        if not data:
+            return True
+        if not self.account.admits(len(data)):
+            return False
         if options.read_filter is not None:
             data = filtered_response(data, response.is_filtered, options.read_filter)
         if len(data) > MAX_PACKED_BYTES:
             keep_freed_memory()
+        overhead_bytes = 0
         try:
             for page in pages_of(data, self._fetched_offset, options.end):
                 if page.start > self._fetched_offset:
@@ -389,22 +479,18 @@ class PartitionReader(Generic[V]):
                         self.topic, self.partition, page, self.position, options.codec
                     )
                     pages.append(added)
-                    self._ready_bytes += added.size_bytes
+                    self.account.ready_bytes += added.size_bytes
+                    overhead_bytes += page.overhead_bytes
                 if page.next_offset > self._fetched_offset:
                     self._has_read = True
                 self._fetched_offset = page.next_offset
                 self.ended = page.next_offset == options.end
         except ProtocolError as error:
             raise error_in(self.topic, self.partition, error) from error
-        finally:  # the consumer looks only at readers that have told it of a page
-            if pages:
+        finally:
+            if overhead_bytes:
+                pages[-1].held_bytes = len(data) + overhead_bytes
+                self.account.hold(pages[-1].held_bytes)
                 self._on_ready(self)
         self._damaged = 0
-        return not self.ended and self._ready_bytes < options.prefetch_bytes + tail.MAX_UNREAD_BYTES
-
-    async def _wait_for_space(self) -> None:
-        while self._ready_bytes >= self._options.prefetch_bytes:
-            self._space_freed = asyncio.get_running_loop().create_future()
-            await self._space_freed
-            # The time that the program takes for its records does not count against the node.
-            self._progress_s = self._clock.time()
+        return True

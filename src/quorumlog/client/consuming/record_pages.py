@@ -38,12 +38,15 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
     Attributes:
         count: an upper bound of its records.
         is_delivered: a cursor has had it.
+        held_bytes: the memory that is freed with it. The pages of a response can share its buffer,
+            so the last one counts for all.
     """
 
     __slots__ = (
         "_codec",
         "_shared",
         "count",
+        "held_bytes",
         "is_delivered",
         "page",
         "partition",
@@ -60,6 +63,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         self.page = page
         self.size_bytes = page.size_bytes
         self.is_delivered = False
+        self.held_bytes = 0
         self._codec = codec
         self.count = page.offset_count
         self._shared = SharedRecords.of(topic, partition, page) if len(page.counts) > 1 else None

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.consuming.budget import Budget
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.head_start import HeadStart
@@ -20,6 +21,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.types import V
 
 if TYPE_CHECKING:
@@ -42,6 +44,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def __init__(self, wakeup: "Wakeup", *, is_bounded: bool, has_checkpoint: bool) -> None:
         self._cursor: RecordCursor[V] = RecordCursor()
         self._wakeup = wakeup
+        self._pacer = Pacer()
         self._is_open = False
         self._handling = Handling()
         self._has_checkpoint = has_checkpoint
@@ -139,6 +142,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._handling.note_read(asyncio.current_task())
         return self._fill(timeout_s)
 
+    def _pace(self) -> Awaitable[None]:
+        self._cursor.first_page()  # another task may close the consumer, and commit, meanwhile
+        return self._pacer.pace()
+
     def _new_list(self) -> list[ConsumedRecord[V]]:
         """An empty result of ``getmany``."""
         return self._handling.new_list() if self._has_checkpoint else []
@@ -150,6 +157,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await self._pace()
         while (record := self._cursor.take()) is None:
             if not await self._wait(None):
                 raise StopAsyncIteration
@@ -165,6 +176,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         Raises:
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
+        pacer = self._pacer
+        pacer.unchecked -= 1
+        if pacer.unchecked < 0:
+            await self._pace()
         while (batch := self._cursor.take_batch(self._watcher)) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):
                 return None
@@ -172,6 +187,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     async def _take_part(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
         """Like :meth:`next_batch`, but return the rest of a page, which costs less per record."""
+        await self._pace()
         while (part := self._cursor.take_page(max_records)) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):
                 return None
@@ -181,6 +197,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Return records of one partition that have arrived; an empty list if there is none in
         time. The list ends before an undecodable record, for which the next call raises."""
         self._handling.note_read(asyncio.current_task())
+        await self._pace()
         records = self._new_list()
         while not self._cursor.take_many(records, max_pages=1):
             if not await self._wait(timeout_s):
@@ -323,9 +340,11 @@ class Wakeup:
     Attributes:
         head_start: decides which partition gets the first turn, among all readers that this task
             waits for. A *reader* fetches one partition.
+        budget: the memory of these readers.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, max_bytes: int, prefetch_bytes: int) -> None:
+        self.budget = Budget(max_bytes, prefetch_bytes, self.notify)
         self.head_start = HeadStart(self.notify)
         self._waiting: asyncio.Future[bool] | None = None
 

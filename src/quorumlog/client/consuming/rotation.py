@@ -14,6 +14,7 @@ from typing import Final, Generic
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
+from quorumlog.runtime.cursor import NO_ITEMS
 from quorumlog.types import V
 
 FILL_RECORDS: Final = 1000
@@ -71,11 +72,13 @@ class Rotation(Generic[V]):
 
     def replace(self, old: PartitionReader[V], new: PartitionReader[V]) -> None:
         self._ranks[new] = self._ranks[old]
-        new.is_paused = old.is_paused
+        new.account.set_paused(old.account.is_paused)
+        new.high_watermark = old.high_watermark
         self.remove(old)
 
     def remove(self, reader: PartitionReader[V]) -> None:
         del self._ranks[reader]
+        reader.account.close()
         if reader in self._is_ready:
             self._is_ready.remove(reader)
             self.ready.remove(reader)
@@ -111,7 +114,9 @@ class Rotation(Generic[V]):
         while readers:
             with_more = []
             for reader in readers:
-                if reader.is_paused:
+                if reader.account.is_paused:
+                    if reader.pages:  # the budget does not count decoded records
+                        reader.pages[0].rest = NO_ITEMS
                     continue
                 if not reader.pages:
                     return pages  # its error is next
@@ -133,10 +138,19 @@ class Rotation(Generic[V]):
             readers, depth = with_more, depth + 1
         return pages
 
+    def release_finished(self) -> None:
+        """Free the last pages now, if the program has finished them. It must be asking for more."""
+        if all(page.is_finished for _, page in self._turns):
+            self._end_turns()
+
+    def paused_readers(self) -> list[PartitionReader[V]]:
+        """Those that hold pages."""
+        return [each for each in self.ready if each.account.is_paused and each.pages]
+
     def failed_reader(self) -> PartitionReader[V] | None:
         """The first reader that has only an error left for the program."""
         for reader in self.ready:
-            if not (reader.pages or reader.is_paused):
+            if not (reader.pages or reader.account.is_paused):
                 return reader
         return None
 

@@ -5,7 +5,7 @@ each. On the shared stream several responses travel together, and on plain TCP. 
 to its reader with a plain call, so on TCP a message wakes only the consumer's task.
 
 The stream only saves CPU time. Whatever ends a subscription, its reader continues with ``Consume``,
-which has flow control for each partition and reports the errors.
+which stays within the budget of its consumer and reports the errors.
 """
 
 import asyncio
@@ -50,12 +50,14 @@ class Subscription:
 
     Attributes:
         failure: what has ended it: an error of ``on_response``, or of the connection.
+        is_refused: the node or the stream has ended it before its first response.
     """
 
     def __init__(self, link: "TailLink", number: int, on_response: OnResponse) -> None:
         self.link = link
         self.ended = asyncio.Event()
         self.failure: QuorumlogError | None = None
+        self.has_responses = self.is_refused = False
         self._number = number
         self.on_response = on_response
 
@@ -118,6 +120,7 @@ class TailLink:
         subscriptions, self._subscriptions = self._subscriptions, {}
         for subscription in subscriptions.values():
             subscription.failure = self._failure
+            subscription.is_refused = not subscription.has_responses
             subscription.cancel()
 
     @contextmanager
@@ -161,6 +164,8 @@ class TailLink:
                 subscription = self._subscriptions.get(number)
                 if subscription is None:
                     continue
+                subscription.is_refused = not (encoded or subscription.has_responses)
+                subscription.has_responses = True
                 try:
                     if encoded and subscription.on_response(response):
                         continue

@@ -192,7 +192,7 @@ class Member(Generic[V]):
         """Given up without a commit, and the program has not been told yet."""
         self._rebalance: Rebalance | None = None
         self._error: QuorumlogError | None = None
-        self._wakeup = Wakeup()
+        self._wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
         self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
         self._ends: GroupEnds | None = None
         """Only without ``follow``."""
@@ -540,6 +540,10 @@ class Member(Generic[V]):
         if self._rebalance is not None:
             self.step_at_s = -inf
             return self._rebalance
+        if self._wakeup.budget.has_surplus:
+            for reader in self._rotation.paused_readers():
+                owned = self._owned[TopicPartition(reader.topic, reader.partition)]
+                self._move(owned, reader.next_offset)
         if pages := self._rotation.next_pages(max_records, self.options.reader.max_bytes):
             self.cursor.fill(pages)
             return True
@@ -616,6 +620,7 @@ class Member(Generic[V]):
             offset,
             self._services.readers,
             options if self._ends is None else replace(options, end=self._ends.of(place)),
+            self._wakeup.budget,
             self._rotation.note_change,
         )
 
@@ -644,7 +649,7 @@ class Member(Generic[V]):
     @property
     def paused(self) -> list[TopicPartition]:
         return sorted(
-            place for place, owned in self._owned.copy().items() if owned.reader.is_paused
+            place for place, owned in self._owned.copy().items() if owned.reader.account.is_paused
         )
 
     def set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
@@ -656,7 +661,7 @@ class Member(Generic[V]):
             raise InvalidArgument(f"this consumer does not read topic {topic!r}")
         for place, owned in self._owned.items():
             if topic in (None, place.topic) and partition in (None, place.partition):
-                owned.reader.is_paused = is_paused
+                owned.reader.account.set_paused(is_paused)
         self._wakeup.head_start.end()
         self._notify()
 
