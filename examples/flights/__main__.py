@@ -14,6 +14,7 @@ from rich.console import Console
 from examples.flights.dataset import PACKAGE, DatasetError, load_flights
 from examples.flights.demo import run_demo
 from examples.flights.display import say
+from examples.flights.service import ServiceFailed
 from examples.local_cluster import LocalCluster, NodeFailed
 from quorumlog.errors import QuorumlogError
 
@@ -28,7 +29,7 @@ def main() -> int:
     code = 1
     try:
         code = 0 if _run(Console()) else 1
-    except* (DatasetError, NodeFailed, QuorumlogError) as failures:
+    except* (DatasetError, NodeFailed, ServiceFailed, QuorumlogError) as failures:
         _report(failures)
     except* KeyboardInterrupt:
         print("flights: interrupted; all nodes are stopped", file=sys.stderr)

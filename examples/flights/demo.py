@@ -1,5 +1,5 @@
-"""The steps of the demo: produce all flights, kill a leader meanwhile, read all records, and check
-them."""
+"""The steps of the demo: produce all flights, kill a leader meanwhile, and replay and check all
+records beside a service."""
 
 import asyncio
 import contextlib
@@ -10,12 +10,13 @@ from typing import Final
 
 from rich.console import Console
 
+from examples.flights import service
 from examples.flights.check import ReplayCheck, Verdict
 from examples.flights.dataset import Flight
 from examples.flights.display import progress, say, summary
 from examples.flights.load import Acknowledgements, load
 from examples.flights.outage import Outage, kill_leader
-from examples.local_cluster import LocalCluster
+from examples.local_cluster import LocalCluster, NodeFailed
 from quorumlog import AsyncClient
 
 TOPIC: Final = "flights"
@@ -23,14 +24,16 @@ PARTITIONS: Final = 3
 REPLICAS: Final = 3
 
 _REFRESH_S: Final = 0.1
+_QUIET_S: Final = 2.0
+_CATCH_UP_TIMEOUT_S: Final = 60.0
 
 
 @dataclass(frozen=True)
-class Outcome:
-    load_s: float
-    replay_s: float
-    outage: Outage
+class Replay:
+    seconds: float
     verdict: Verdict
+    service_before: service.Latency
+    service_during: service.Latency
 
 
 async def run_demo(cluster: LocalCluster, flights: Sequence[Flight], console: Console) -> bool:
@@ -41,12 +44,12 @@ async def run_demo(cluster: LocalCluster, flights: Sequence[Flight], console: Co
             console, "topic", f"{TOPIC}: {PARTITIONS} partitions, {REPLICAS} replicas, fsync always"
         )
         load_s, outage = await _load_through_outage(client, cluster, flights, console)
-        started = time.monotonic()
-        verdict = await _replay(client, flights, console)
-        outcome = Outcome(load_s, time.monotonic() - started, outage, verdict)
+        await _wait_for_catch_up(client)
+        replay = await _replay_beside_service(client, cluster.servers, flights, console)
+    verdict = replay.verdict
     for error in verdict.examples:
         say(console, "check", error)
-    summary(console, _figures(outcome), verdict.passed)
+    summary(console, _figures(load_s, outage, replay), verdict.passed)
     return verdict.passed
 
 
@@ -78,17 +81,46 @@ async def _load_through_outage(
     return loading.result(), outage
 
 
-async def _replay(client: AsyncClient, flights: Sequence[Flight], console: Console) -> Verdict:
-    """Read every partition from the start to the end, and check the records."""
+async def _wait_for_catch_up(client: AsyncClient) -> None:
+    """The cluster is not quiet while the restarted node copies the records that it has missed."""
+    deadline_s = time.monotonic() + _CATCH_UP_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        partitions = (await client.describe_topic(TOPIC)).partitions
+        if all(it.state == "in_sync" for each in partitions for it in each.replica_states):
+            return
+        await asyncio.sleep(_REFRESH_S)
+    raise NodeFailed(f"the replicas of {TOPIC} are not in sync after {_CATCH_UP_TIMEOUT_S:.0f} s")
+
+
+async def _replay_beside_service(
+    client: AsyncClient, servers: Sequence[str], flights: Sequence[Flight], console: Console
+) -> Replay:
+    """The service first writes alone, and then during the replay."""
     check = ReplayCheck(flights)
+    await client.create_topic(service.TOPIC, replicas=REPLICAS)
+    async with service.running(servers) as writes:
+        say(console, "service", f"writes {service.RECORDS_PER_S} records/s to {service.TOPIC}")
+        await asyncio.sleep(_QUIET_S)
+        start_s = time.monotonic()
+        with progress(console, "replay", len(flights)) as show:
+            await _replay(client, check, show)
+        end_s = time.monotonic()
+    return Replay(
+        end_s - start_s,
+        check.finish(),
+        service_before=service.latency_between(writes, start_s - _QUIET_S, start_s),
+        service_during=service.latency_between(writes, start_s, end_s),
+    )
+
+
+async def _replay(client: AsyncClient, check: ReplayCheck, show: Callable[[int], None]) -> None:
+    """Read every partition from the start to the end, and check the records."""
     done = 0
-    with progress(console, "replay", len(flights)) as show:
-        async with client.consumer(TOPIC, start="earliest", follow=False) as consumer:
-            async for batch in consumer.batches():
-                check.add(batch.partition, batch.records())
-                done += batch.record_count
-                show(done)
-    return check.finish()
+    async with client.consumer(TOPIC, start="earliest", follow=False) as consumer:
+        async for batch in consumer.batches():
+            check.add(batch.partition, batch.records())
+            done += batch.record_count
+            show(done)
 
 
 async def _show_progress(show: Callable[[int], None], acknowledgements: Acknowledgements) -> None:
@@ -98,19 +130,24 @@ async def _show_progress(show: Callable[[int], None], acknowledgements: Acknowle
             await asyncio.sleep(_REFRESH_S)
 
 
-def _figures(outcome: Outcome) -> dict[str, str]:
-    verdict = outcome.verdict
+def _figures(load_s: float, outage: Outage, replay: Replay) -> dict[str, str]:
+    verdict = replay.verdict
     megabytes = verdict.size_bytes / 1e6
 
     def speed(seconds: float) -> str:
         return f"{verdict.records / seconds:,.0f} records/s, {megabytes / seconds:,.1f} MB/s"
 
+    def latency(found: service.Latency) -> str:
+        return f"p50 {found.p50_s * 1000:,.1f} ms, p99 {found.p99_s * 1000:,.1f} ms"
+
     return {
         "records": f"{verdict.records:,}",
         "keys and values": f"{megabytes:,.1f} MB",
-        "produce, including the outage": speed(outcome.load_s),
-        "read and check": speed(outcome.replay_s),
-        "time without a leader": f"{outcome.outage.without_leader_s:.2f} s",
+        "produce, including the outage": speed(load_s),
+        "read and check": speed(replay.seconds),
+        "service without the replay": latency(replay.service_before),
+        "service during the replay": latency(replay.service_during),
+        "time without a leader": f"{outage.without_leader_s:.2f} s",
         "lost": f"{verdict.lost:,}",
         "duplicates": f"{verdict.duplicates:,}",
         "damaged": f"{verdict.damaged:,}",
