@@ -38,7 +38,7 @@ $(STAMP): pyproject.toml tools/setup.sh
 	@touch $(STAMP)
 
 .PHONY: run
-run: setup ## The demo: three nodes, 336,776 real records, a killed leader, every record checked
+run: setup ## The demo: three nodes, 336,776 real records, a killed leader, a checked replay beside a service
 	@$(BIN)/python -m examples.flights
 
 .PHONY: orders
@@ -239,9 +239,9 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 ##@ Measure
 
 .PHONY: bench
-bench: setup ## Measure all figures of the README and the manual, in 40 minutes: ONLY=directory, peers, loads, capacity, eventstore, coordination, partitions, workers, log, calls or soak
+bench: setup ## Measure all figures of the README and the manual, in 45 minutes: ONLY=directory, peers, loads, mixed, capacity, eventstore, coordination, partitions, workers, log, calls or soak
 	@# What cannot be installed is skipped, with a message.
-	-$(if $(filter peers loads,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
+	-$(if $(filter peers loads mixed,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 .PHONY: scale

@@ -15,6 +15,7 @@ from bench.embedded_log import measure_embedded_log
 from bench.eventstore import measure_eventstore
 from bench.figures import Figure, Scale
 from bench.loads.measure import measure_loads
+from bench.mixed.measure import measure_mixed
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.report import Report, publish, render
@@ -52,6 +53,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     ),
     "peers": measure_peers,
     "loads": measure_loads,
+    "mixed": measure_mixed,
     "capacity": measure_capacity,
     "eventstore": measure_eventstore,
     "coordination": _table_of(measure_coordination),

@@ -100,6 +100,11 @@ def say(text: str) -> None:
     print(f"bench: {time.strftime('%X')} {text}", file=sys.stderr, flush=True)
 
 
+def error_text(error: Exception) -> str:
+    """In one line."""
+    return " ".join(f"{type(error).__name__}: {error}".split())
+
+
 def replace_text(path: Path, text: str) -> None:
     """Replace a file in one step, so that an interruption leaves the one before."""
     new = path.with_suffix(".new")

@@ -1,4 +1,4 @@
-// Delays fsync and fdatasync while the file that SLOW_SYNC_FILE names exists. For LD_PRELOAD.
+// Delays fsync and fdatasync while the file that SLOW_DISK_FILE names exists. For LD_PRELOAD.
 //
 // The calls of a process get turns that are at least GAP_NS apart. Each call sleeps until DELAY_NS
 // after its turn, and then syncs. The compiler's command line defines both numbers.
@@ -27,7 +27,7 @@ static int64_t take_turn(void) {
 }
 
 static int delayed(long call, int file) {
-    if (access(getenv("SLOW_SYNC_FILE"), F_OK) == 0) {
+    if (access(getenv("SLOW_DISK_FILE"), F_OK) == 0) {
         int64_t end_ns = take_turn() + DELAY_NS;
         struct timespec end = {.tv_sec = end_ns / SECOND_NS, .tv_nsec = end_ns % SECOND_NS};
         while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &end, NULL) == EINTR) continue;

@@ -84,7 +84,7 @@ def _kafka_settings(schedule: Schedule) -> dict[str, object]:
     return {"bootstrap.servers": ",".join(schedule.addresses), "log_level": 0}
 
 
-def _send_kafka(schedule: Schedule, times: Times) -> None:
+def _send_kafka(schedule: Schedule, times: Times, *, lingers: bool = True) -> None:
     """One thread does all: ``poll`` waits for the next record, and runs callbacks meanwhile."""
     import confluent_kafka
 
@@ -96,7 +96,10 @@ def _send_kafka(schedule: Schedule, times: Times) -> None:
 
     (topic,) = schedule.topics
     # Idempotence is the default of the Java client, and what quorumlog's producer does.
-    producer = confluent_kafka.Producer({**_kafka_settings(schedule), "enable.idempotence": True})
+    settings = {**_kafka_settings(schedule), "enable.idempotence": True}
+    if not lingers:
+        settings["linger.ms"] = 0
+    producer = confluent_kafka.Producer(settings)
     for partition in range(schedule.partitions):
         answer = partial(answered, PROBE)
         producer.produce(topic, value_of(PROBE), partition=partition, on_delivery=answer)
@@ -191,6 +194,9 @@ NATIVE: Final = Protocol(
     "quorumlog", partial(_in_event_loop, _send_native), partial(_in_event_loop, _read_native)
 )
 KAFKA: Final = Protocol("confluent-kafka", _send_kafka, _read_kafka)
+KAFKA_WITHOUT_LINGER: Final = Protocol(
+    KAFKA.package, partial(_send_kafka, lingers=False), _read_kafka
+)
 JETSTREAM: Final = Protocol(
     "nats-py", partial(_in_event_loop, _send_jetstream), partial(_in_event_loop, _read_jetstream)
 )

@@ -17,7 +17,7 @@ from bench.loads.systems import JETSTREAM, KAFKA, KAFKA_DEFAULT, NATIVE, PORT, N
 from bench.loads.tools import ToolLoad, Tools
 from bench.peers import kafka
 from bench.peers.system import package_version
-from bench.report import Report, say
+from bench.report import Report, error_text, say
 from bench.slow_disk import SlowDisk
 
 RESULTS: Final = Path(".run/loads.json")
@@ -102,7 +102,7 @@ class _Measurer:
             asyncio.run(start_and_measure())
         except Exception as error:  # each client has errors of its own, and other systems follow
             for each, load in waiting:
-                self._add(Result(each.name, load.name, problem=_text_of(error)))
+                self._add(Result(each.name, load.name, problem=error_text(error)))
         finally:
             shutil.rmtree(self._directory)
 
@@ -118,12 +118,8 @@ class _Measurer:
             slow_disk = disk if load.on_slow_disk else None
             return result(client, await steady.measure(load, nodes, system, slow_disk))
         except Exception as error:  # each client has errors of its own, and other loads follow
-            return result(problem=_text_of(error))
+            return result(problem=error_text(error))
 
     def _add(self, result: Result) -> None:
         self._results.add(result)
         say(f"{result.system}, {result.load}: {tables.line_of(result)}")
-
-
-def _text_of(error: Exception) -> str:
-    return " ".join(f"{type(error).__name__}: {error}".split())

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -62,6 +62,76 @@ def load_generator_rate(output: str) -> float:
     return float(found[1].replace(",", ""))
 
 
+def start_server(
+    servers: Servers, data: Path, settings: Mapping[str, object], *, synced: bool
+) -> None:
+    """The process gets the name of its directory ``data``."""
+    store = {"store_dir": str(data.absolute())}
+    if synced:
+        store["sync_interval"] = "always"
+    path = data.with_suffix(".conf")
+    path.write_text(json.dumps({**settings, "jetstream": store}), encoding="utf-8")
+    servers.start(data.name, _program(), "--config", str(path))
+
+
+async def connect(addresses: Sequence[str]) -> Any:
+    import nats
+
+    async def ignore(error: Exception) -> None:
+        """The calls that fail raise. Without this, the library also logs the errors."""
+
+    return await nats.connect(
+        [f"nats://{address}" for address in addresses],
+        dont_randomize=True,
+        error_cb=ignore,
+        reconnect_time_wait=0.2,
+    )
+
+
+async def publish_fast(
+    connection: Any,
+    topic: str,
+    value: bytes,
+    count: int,
+    progress: Callable[[int], None] = lambda records: None,
+) -> int:
+    """One batch of JetStream's fast ingest, for which nats-py has no call.
+
+    The reply subject of a message is ``INBOX.BATCH.FLOW.GAPS.NUMBER.OPERATION.$FI``.
+    ``progress`` gets the number of records that each reply acknowledges.
+    """
+    inbox = connection.new_inbox()
+    replies = await connection.subscribe(f"{inbox}.>")
+    acknowledged = 0
+
+    async def next_reply() -> Any:
+        nonlocal acknowledged
+        reply = json.loads((await replies.next_msg(timeout=None)).data)
+        if "error" in reply or reply.get("type") == "gap":
+            raise RuntimeError(f"JetStream has refused a fast batch: {reply}")
+        # In the last reply, `seq` counts in the stream instead of the batch.
+        reached = reply.get("count", reply.get("seq", acknowledged))
+        progress(reached - acknowledged)
+        acknowledged = reached
+        return reply
+
+    prefix = f"{inbox}.{_FLOW}.fail"
+    start, append, commit = range(3)
+    await connection.publish(topic, value, f"{prefix}.1.{start}.$FI")
+    await next_reply()
+    for number in range(2, count):
+        await connection.publish(topic, value, f"{prefix}.{number}.{append}.$FI")
+        if number % _FLOW == 0:
+            await asyncio.sleep(0)
+            while number - acknowledged >= _UNACKNOWLEDGED:
+                await next_reply()
+    await connection.publish(topic, value, f"{prefix}.{count}.{commit}.$FI")
+    while "count" not in (reply := await next_reply()):
+        pass
+    await replies.unsubscribe()
+    return int(reply["count"])
+
+
 def _program() -> str:
     # pip puts one beside the interpreter. One in PATH comes first, because it can be newer.
     program = shutil.which("nats-server")
@@ -79,22 +149,16 @@ async def run(directory: Path, *, synced: bool) -> AsyncIterator["JetStream"]:
     routes = {name: f"127.0.0.1:{free_port()}" for name in names}
     with Servers(directory) as servers:
         for name in names:
-            store: dict[str, str] = {"store_dir": str((directory / name).absolute())}
-            if synced:
-                store["sync_interval"] = "always"
             settings = {
                 "server_name": name,
                 "listen": clients[name],
-                "jetstream": store,
                 "cluster": {
                     "name": "bench",
                     "listen": routes[name],
                     "routes": [f"nats://{route}" for route in routes.values()],
                 },
             }
-            path = directory / f"{name}.conf"
-            path.write_text(json.dumps(settings), encoding="utf-8")
-            servers.start(name, _program(), "--config", str(path))
+            start_server(servers, directory / name, settings, synced=synced)
         async with contextlib.aclosing(JetStream(servers, clients)) as cluster:
             yield cluster
 
@@ -197,35 +261,7 @@ class JetStream(Cluster):
         return count
 
     async def _publish_fast(self, topic: str, value: bytes, count: int) -> int:
-        """One batch of JetStream's fast ingest, for which nats-py has no call.
-
-        The reply subject of a message is ``INBOX.BATCH.FLOW.GAPS.NUMBER.OPERATION.$FI``.
-        """
-        connection = self._connections[topic]
-        inbox = connection.new_inbox()
-        replies = await connection.subscribe(f"{inbox}.>")
-
-        async def next_reply() -> Any:
-            reply = json.loads((await replies.next_msg(timeout=None)).data)
-            if "error" in reply or reply.get("type") == "gap":
-                raise RuntimeError(f"JetStream has refused a fast batch: {reply}")
-            return reply
-
-        prefix, acknowledged = f"{inbox}.{_FLOW}.fail", 0
-        start, append, commit = range(3)
-        await connection.publish(topic, value, f"{prefix}.1.{start}.$FI")
-        await next_reply()
-        for number in range(2, count):
-            await connection.publish(topic, value, f"{prefix}.{number}.{append}.$FI")
-            if number % _FLOW == 0:
-                await asyncio.sleep(0)
-                while number - acknowledged >= _UNACKNOWLEDGED:
-                    acknowledged = (await next_reply())["seq"]
-        await connection.publish(topic, value, f"{prefix}.{count}.{commit}.$FI")
-        while "count" not in (reply := await next_reply()):
-            pass
-        await replies.unsubscribe()
-        return int(reply["count"])
+        return await publish_fast(self._connections[topic], topic, value, count)
 
     async def _pull(self, topic: str, value: bytes, count: int) -> Done:
         """With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more."""
@@ -283,14 +319,4 @@ class JetStream(Cluster):
         self._streams[topic] = self._connections[topic].jetstream()
 
     async def _open(self, *names: str) -> Any:
-        import nats
-
-        async def ignore(error: Exception) -> None:
-            """The calls that fail raise. Without this, the library also logs the errors."""
-
-        return await nats.connect(
-            [f"nats://{self._clients[name]}" for name in names],
-            dont_randomize=True,
-            error_cb=ignore,
-            reconnect_time_wait=0.2,
-        )
+        return await connect([self._clients[name] for name in names])

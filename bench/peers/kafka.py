@@ -152,8 +152,10 @@ def java_version(output: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def run(jvm: Sequence[str], tuning: Settings, directory: Path) -> AsyncIterator["Kafka"]:
-    brokers = {number: f"127.0.0.1:{free_port()}" for number in range(1, NODES + 1)}
+async def run(
+    jvm: Sequence[str], tuning: Settings, directory: Path, nodes: int = NODES
+) -> AsyncIterator["Kafka"]:
+    brokers = {number: f"127.0.0.1:{free_port()}" for number in range(1, nodes + 1)}
     controllers = {number: f"127.0.0.1:{free_port()}" for number in brokers}
     voters = ",".join(f"{number}@{address}" for number, address in controllers.items())
     paths = {number: directory / f"{number}.properties" for number in brokers}
@@ -233,7 +235,7 @@ def _ways(
 
 
 class Kafka(Cluster):
-    """Three brokers that speak Kafka's protocol."""
+    """Brokers that speak Kafka's protocol."""
 
     def __init__(
         self, kills: Mapping[str, Callable[[], None]], check_running: Callable[[], None]
@@ -271,7 +273,7 @@ class Kafka(Cluster):
     ) -> None:
         async def attempt() -> None:
             self._check_running()
-            if len(self._admin.list_topics(timeout=1).brokers) < NODES:
+            if len(self._admin.list_topics(timeout=1).brokers) < len(self.brokers):
                 raise self._kafka.KafkaException("a broker has not registered")
             new = self._new_topic(topic, variant, partitions, replicas)
             try:
@@ -328,10 +330,12 @@ class Kafka(Cluster):
     def _new_topic(self, topic: str, variant: Variant, partitions: int, replicas: int) -> Any:
         """The brokers take turns as leaders."""
         assignment = [
-            [(leader + number) % NODES + 1 for number in range(replicas)]
+            [(leader + number) % len(self.brokers) + 1 for number in range(replicas)]
             for leader in itertools.islice(self._created, partitions)
         ]
         settings = _ON_DISK if variant.on_disk else {}
+        if variant.on_disk and replicas == 1:
+            settings = settings | {"min.insync.replicas": "1"}
         return self._kafka.admin.NewTopic(
             topic, partitions, replica_assignment=assignment, config=settings
         )

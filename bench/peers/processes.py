@@ -3,7 +3,7 @@
 import contextlib
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -49,6 +49,19 @@ def cpu_s(pids: Iterable[int]) -> float:
         if fields:
             ticks += int(fields[_USER_TIME]) + int(fields[_KERNEL_TIME])
     return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def disk_read_bytes(pids: Iterable[int]) -> int:
+    """What they have read since they started, without what the page cache had."""
+    counts = (re.search(rb"read_bytes: (\d+)", _read(pid, "io")) for pid in pids)
+    return sum(int(count[1]) for count in counts if count)
+
+
+def pin(pid: int, cpus: Sequence[int]) -> None:
+    """Let all threads of a process use only ``cpus``. New threads and children inherit that."""
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(int(thread), cpus)
 
 
 def descriptors(pids: Iterable[int]) -> int:
