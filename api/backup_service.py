@@ -20,6 +20,7 @@ To restore one topic into a running cluster, the client calls:
 
 from typing import Final
 
+from quorumlog.api.serving import holds
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.admin.metadata_commands import apply_command
@@ -36,6 +37,9 @@ from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 BACKUPS: Final = pb.DESCRIPTOR.services_by_name["Backups"]
+
+_PART_BYTES: Final = 2 * 1024 * 1024
+"""The usual size of a part of a log or of an object."""
 
 
 def origin_message(origin: LogOrigin) -> pb.Origin:
@@ -95,12 +99,15 @@ class BackupService:
         self._check_cluster(request.cluster_id)
         reading = self._broker.log_reading
         group, index = RaftGroupId(request.group), request.index
-        if request.deleted:
-            part = await reading.read_deleted(group, index, wants_state=request.state)
-        else:
-            part = await reading.read(
-                group, index, wants_state=request.state, any_replica=request.any_replica
-            )
+        with holds.until_sent(self._broker.response_memory, caller) as hold:
+            await hold.reserve(_PART_BYTES)
+            if request.deleted:
+                part = await reading.read_deleted(group, index, wants_state=request.state)
+            else:
+                part = await reading.read(
+                    group, index, wants_state=request.state, any_replica=request.any_replica
+                )
+            hold.keep(len(part.batches))
         return pb.ReadLogResponse(
             origin=origin_message(part.origin),
             last_index=part.last_index,
@@ -186,7 +193,10 @@ class BackupService:
             if request.check:
                 head, crc = await reading.check(stored)
                 return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
-            blocks, is_last = await reading.blocks_from(stored, request.block)
+            with holds.until_sent(self._broker.response_memory, caller) as hold:
+                await hold.reserve(_PART_BYTES)
+                blocks, is_last = await reading.blocks_from(stored, request.block)
+                hold.keep(sum(len(block.batches) for block in blocks))
         except UNREADABLE as error:
             return pb.ReadObjectResponse(failure=str(error))
         return pb.ReadObjectResponse(

@@ -21,6 +21,7 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
+    Hashable,
 )
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -39,6 +40,7 @@ from quorumlog.api.convert import (
     start_of,
 )
 from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
@@ -49,6 +51,9 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import MAX_POSITIONS, Limits
 from quorumlog.broker.quotas.rates import Rates
+from quorumlog.broker.response_memory import (
+    Hold,
+)
 from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
@@ -108,6 +113,7 @@ class LogService:
         self._rates = rates or Rates(broker.known_metadata)
         self._gate = gate or Gate()
         self._broker = broker
+        self._memory = broker.response_memory
         self._metrics = metrics or RequestMetrics()
         self._limits = limits or Limits()
         self._messages: TurnCache[tuple[int, int], tuple[Fetched, FetchMessage]] = TurnCache()
@@ -163,19 +169,30 @@ class LogService:
         offset = await self._offset(topic, partition, request.start, topic_id)
         max_bytes = 0 if request.omit_batches else self._limits.response_bytes(request.max_bytes)
         wait_s = min(request.max_wait_ms / 1000, self._limits.max_wait_s)
-        wanted = ReadFilter.in_request(request)
-        fetch = await self._broker.fetch(
-            topic,
-            partition,
+        with holds.until_sent(self._memory, caller) as hold:
+            fetch = self._fetcher(request, topic_id, offset, hold, request.allow_follower)
+            fetched = await hold.read(fetch, offset, max_bytes, wait_s)
+            return self._message_of(fetched, topic, offset)
+
+    def _fetcher(
+        self,
+        request: quorumlog_pb2.FetchRequest | quorumlog_pb2.ConsumeRequest,
+        topic_id: TopicId,
+        offset: int,
+        hold: Hold,
+        allow_follower: bool = False,
+    ) -> Callable[[int, float], Awaitable[Fetched]]:
+        return partial(
+            self._broker.fetch,
+            request.topic,
+            request.partition,
             offset,
-            max_bytes,
-            wait_s,
-            request.allow_follower,
-            topic_id,
-            wanted,
+            allow_follower=allow_follower,
+            topic_id=topic_id,
+            wanted=ReadFilter.in_request(request),
             methods=request.methods,
+            hold=hold,
         )
-        return self._message_of(fetch, topic, offset)
 
     async def Consume(
         self, request: quorumlog_pb2.ConsumeRequest, caller: Caller
@@ -192,6 +209,7 @@ class LogService:
             async with aclosing(self._consume(request, topic_id, caller)) as messages:
                 async for message in messages:
                     yield message
+                    del message  # the next one may wait for memory
         except QuorumlogError as error:
             if topic_id and not request.topic_id:
                 raise await self._end_of_stream(request.topic, topic_id, error) from None
@@ -204,64 +222,71 @@ class LogService:
         from quorumlog.api.reading.tail_stream import TailStream
 
         def consume(request: quorumlog_pb2.ConsumeRequest) -> AsyncGenerator[FetchMessage]:
-            return self._consume(request, TopicId(request.topic_id), caller)
+            return self._consume(request, TopicId(request.topic_id), caller, tail=duplex)
 
-        return TailStream(self._tails, duplex, consume).responses()
+        return TailStream(self._tails, duplex, consume, self._memory).responses()
 
-    async def ConsumeSelected(
+    def ConsumeSelected(
         self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.ConsumeSelectedResponse]:
         from quorumlog.api.reading.selection_stream import SelectionStream
 
-        stream = SelectionStream(self._broker, self._limits)
-        async with aclosing(stream.responses(requests)) as responses:
-            async for response in responses:
-                yield response
+        return SelectionStream(self._broker, self._limits).responses(requests)
 
     async def _consume(
-        self, request: quorumlog_pb2.ConsumeRequest, topic_id: TopicId, caller: Caller
+        self,
+        request: quorumlog_pb2.ConsumeRequest,
+        topic_id: TopicId,
+        caller: Caller,
+        tail: Hashable = None,
     ) -> AsyncGenerator[FetchMessage]:
-        topic, partition, follow = request.topic, request.partition, request.follow
+        """``tail`` is the Tail call that gets the messages, and counts their memory itself."""
+        topic, rates, heartbeat_s = request.topic, self._rates, self._limits.heartbeat_s
         max_bytes = self._limits.response_bytes(request.max_bytes)
-        wait_s = self._limits.heartbeat_s if follow else 0.0
-        wanted = ReadFilter.in_request(request)
-        offset = await self._offset(topic, partition, request.start, topic_id)
-        rates = self._rates
+        wait_s = heartbeat_s if request.follow else 0.0
+        offset = await self._offset(topic, request.partition, request.start, topic_id)
         principal = self._gate.principal_of(caller)
         allowance_bytes = request.allowance_bytes or sys.maxsize
+        # Only a client that names the topic's id is known to open a stream again by itself.
+        scope = tail if request.topic_id else object()
+        may_push = scope is None and not request.allowance_bytes
+        is_pushed = is_behind = False
         while True:
             size_bytes = min(max_bytes, allowance_bytes)
             if rates.are_set:
                 size_bytes = rates.read_size(principal, topic, size_bytes)
-            fetch = await self._broker.fetch(
-                topic,
-                partition,
-                offset,
-                size_bytes,
-                wait_s,
-                topic_id=topic_id,
-                wanted=wanted,
-                methods=request.methods,
-            )
-            message = self._message_of(fetch, topic, offset)
-            sent_bytes = len(message.batches)
-            if sent_bytes > allowance_bytes:
-                yield replace(message, batches=b"", next_offset=offset, withheld_bytes=sent_bytes)
-                return
-            if rates.are_set:
-                turn = rates.book_read(principal, [(topic, len(fetch.data))])
-                # Empty messages while the quota holds the data back, so that the client does not
-                # take the stream for dead.
-                while await turn.is_later_than(self._limits.heartbeat_s):
-                    yield self._message_of(
-                        replace(fetch, data=b"", next_offset=offset), topic, offset
+            # Records that a quota holds back must not delay the client's other topics.
+            within = (scope, topic) if rates.are_set else scope
+            if is_pushed:
+                hold = holds.pushed(self._memory, within, is_behind=is_behind)
+            else:
+                hold = holds.requested(self._memory, within)
+            with hold:
+                fetch = self._fetcher(request, topic_id, offset, hold)
+                fetched = await hold.read(fetch, offset, size_bytes, wait_s, heartbeat_s)
+                if hold.is_refused and is_pushed:
+                    raise holds.RequestAgain(offset)
+                message, read_bytes = self._message_of(fetched, topic, offset), len(fetched.data)
+                del fetched  # the message may wait long, and has a copy
+                sent_bytes = len(message.batches)
+                if sent_bytes > allowance_bytes:
+                    yield replace(
+                        message, batches=b"", next_offset=offset, withheld_bytes=sent_bytes
                     )
-            yield message
+                    return
+                if rates.are_set:
+                    turn = rates.book_read(principal, [(topic, read_bytes)])
+                    # Empty messages, so that the client does not take the stream for dead.
+                    while await turn.is_later_than(heartbeat_s):
+                        yield replace(message, batches=b"", next_offset=offset)
+                if tail is not None:
+                    hold.release()
+                yield message
+            offset, is_behind = message.next_offset, message.next_offset < message.high_watermark
+            del message
+            is_pushed = is_pushed or (may_push and sent_bytes > 0)
             allowance_bytes -= sent_bytes
-            if allowance_bytes < sent_bytes:
-                return
-            offset = fetch.next_offset
-            if not follow and offset >= fetch.high_watermark:
+            if allowance_bytes < sent_bytes or not (request.follow or is_behind):
                 return
 
     async def ListOffsets(

@@ -9,10 +9,12 @@ records that it knows to be committed. The topic is created on first use.
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
+from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.reading.topic_reader import fetched_slices
+from quorumlog.api.reading.topic_reader import fetched_slices, held_slices
+from quorumlog.api.serving import holds
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
@@ -23,6 +25,9 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
+from quorumlog.broker.response_memory import (
+    Hold,
+)
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.broker.values import Fetch
 from quorumlog.errors import (
@@ -33,6 +38,7 @@ from quorumlog.errors import (
     TopicExists,
 )
 from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.log.format.records import encode_record
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -90,19 +96,21 @@ class ProglogService:
         self, request: proglog_pb2.ConsumeRequest, caller: Caller
     ) -> proglog_pb2.ConsumeResponse:
         """Return the record at the offset. If compaction has removed it, return the next one."""
-        offset = request.offset
+        offset, max_bytes = request.offset, 1
         topic_id = await self._ensure_topic()
-        fetch = await self._fetch(offset, 1, 0.0, topic_id)
-        while True:
-            # The first attempt decodes no other record of the batch.
-            for end in (offset + 1, None):
-                if (response := next(_responses(fetch, offset, end), None)) is not None:
-                    return response
-            offset = fetch.next_offset
-            if offset >= fetch.high_watermark:
-                raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
-            await defer_if_long(Work.READ)
-            fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
+        with holds.until_sent(self._broker.response_memory, caller) as hold:
+            while True:
+                read = partial(self._fetch, topic_id, hold, offset)
+                fetch = await hold.read(read, offset, max_bytes, 0.0)
+                # The first attempt decodes no other record of the batch.
+                for end in (offset + 1, None):
+                    for records in fetched_slices(fetch, offset, end):
+                        return next(_responses(records))
+                offset, max_bytes = fetch.next_offset, self._limits.fetch_bytes
+                if offset >= fetch.high_watermark:
+                    raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
+                hold.release()
+                await defer_if_long(Work.READ)
 
     async def ConsumeStream(
         self, request: proglog_pb2.ConsumeRequest, caller: Caller
@@ -113,13 +121,17 @@ class ProglogService:
         await self._ensure_topic()
         # If the topic is deleted and created again, these offsets have other records.
         topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
+        memory, limits = self._broker.response_memory, self._limits
         while True:
-            fetch = await self._fetch_from(offset, topic_id)
-            for response in _responses(fetch, offset):
-                yield response
-            # A long run of removed records has no response, and must not block other tasks.
-            await defer_if_long(Work.READ)
-            offset = max(offset, fetch.next_offset)
+            with Hold(memory) as hold:
+                read = partial(self._fetch_from, topic_id, hold, offset)
+                fetch = await hold.read(read, offset, limits.fetch_bytes, limits.heartbeat_s)
+                slices, next_offset = await held_slices(memory, hold, fetch, offset)
+                del fetch
+                while slices:
+                    for response in _responses(slices.popleft()):
+                        yield response
+            offset = max(offset, next_offset)
 
     async def GetServers(
         self, request: proglog_pb2.GetServersRequest, caller: Caller
@@ -149,24 +161,27 @@ class ProglogService:
             outcome = refused(error)
         return outcome, (DEFAULT_TOPIC, PARTITION), 0, len(request.record.value), perf_counter()
 
-    async def _fetch(self, offset: int, max_bytes: int, wait_s: float, topic_id: TopicId) -> Fetch:
+    async def _fetch(
+        self, topic_id: TopicId, hold: Hold, offset: int, max_bytes: int, wait_s: float
+    ) -> Fetch:
         place = (DEFAULT_TOPIC, PARTITION, offset, max_bytes, wait_s)
         try:
             return await self._broker.fetch(
-                *place, allow_follower=True, topic_id=topic_id, methods=NO_METHODS
+                *place, allow_follower=True, topic_id=topic_id, methods=NO_METHODS, hold=hold
             )
         except NotLeader:  # this node has no replica
-            return await self._relay.fetch(*place, topic_id)
+            return await self._relay.fetch(*place, topic_id, hold=hold)
 
-    async def _fetch_from(self, offset: int, topic_id: TopicId) -> Fetch:
+    async def _fetch_from(
+        self, topic_id: TopicId, hold: Hold, offset: int, max_bytes: int, wait_s: float
+    ) -> Fetch:
         """Fetch from ``offset``. If that is beyond the end, wait for the next records."""
-        limits = self._limits
         try:
-            return await self._fetch(offset, limits.fetch_bytes, limits.heartbeat_s, topic_id)
+            return await self._fetch(topic_id, hold, offset, max_bytes, wait_s)
         except OffsetOutOfRange as error:
             if offset < error.end:
                 raise
-            return await self._fetch(error.end, limits.fetch_bytes, limits.heartbeat_s, topic_id)
+            return await self._fetch(topic_id, hold, error.end, max_bytes, wait_s)
 
     async def _ensure_topic(self) -> TopicId:
         """Create the topic if necessary, and wait until it can be used."""
@@ -215,13 +230,10 @@ def _acknowledgements(answered: list[Submission]) -> Iterator[proglog_pb2.Produc
         yield proglog_pb2.ProduceResponse(offset=outcome.result().base_offset)
 
 
-def _responses(
-    fetch: Fetch, start: int, end: int | None = None
-) -> Iterator[proglog_pb2.ConsumeResponse]:
-    for records in fetched_slices(fetch, start, end):
-        for offset, value in zip(records.offsets, records.columns().values(), strict=True):
-            response = proglog_pb2.ConsumeResponse()
-            record = response.record  # passing a message to the constructor would copy it
-            record.offset = offset
-            record.value = value or b""
-            yield response
+def _responses(records: PageSlice) -> Iterator[proglog_pb2.ConsumeResponse]:
+    for offset, value in zip(records.offsets, records.columns().values(), strict=True):
+        response = proglog_pb2.ConsumeResponse()
+        record = response.record  # passing a message to the constructor would copy it
+        record.offset = offset
+        record.value = value or b""
+        yield response

@@ -33,6 +33,7 @@ from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
@@ -193,6 +194,8 @@ class TableService:
         response: pb.WatchResponse = await self._serve(
             "Watch", request, lambda table, message: table.watch(message), request.wait_ms
         )
+        with holds.until_sent(self._broker.response_memory, caller) as hold:
+            hold.keep(response.ByteSize())
         allows = self._denials("Watch", request, caller)
         if allows is None:
             return response

@@ -65,6 +65,11 @@ class FetchMessage:
             )
             if self.withheld_bytes:
                 self._encoded += b"\x48" + varint(self.withheld_bytes)
+            size_bytes = len(self.batches)
+            if size_bytes > MAX_PACKED_BYTES:
+                # The message may wait for its client, and should not keep a second copy.
+                start = len(_BATCHES_HEAD[size_bytes])
+                self.batches = memoryview(self._encoded)[start : start + size_bytes]
         return self._encoded
 
 

@@ -19,12 +19,16 @@ that has an offset, so the client can first send its selectors in several reques
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable
-from contextlib import aclosing, suppress
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
+from quorumlog.broker.response_memory import (
+    Hold,
+)
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
@@ -63,6 +67,8 @@ class SelectionStream:
         """The highest number in a request."""
         self._answered = 0
         """The highest number in a response."""
+        self._has_caught_up = False
+        """The last response has reached the end that the stream was reading to."""
         self._is_interrupted = False
         self._wakeup = Wakeup()
 
@@ -85,9 +91,13 @@ class SelectionStream:
             if begin is not None:
                 partition = self._join(begin)
                 while not reader.done():
-                    async with aclosing(self._up_to_the_end(begin, partition)) as responses:
-                        async for response in responses:
-                            yield response
+                    number, end = self._asked, partition.offset
+                    self._has_caught_up = False
+                    while not self._has_caught_up:
+                        with Hold(self._broker.response_memory) as hold:
+                            yield await self._next_response(begin, partition, number, end, hold)
+                        # The read and the send may both have finished at once.
+                        await defer_if_long(Work.READ)
                     if not reader.done():
                         await self._wait()
             reader.result()
@@ -163,63 +173,56 @@ class SelectionStream:
         self._read_until = partition.offset
         return partition
 
-    async def _up_to_the_end(
-        self, begin: pb.ConsumeSelectedRequest, partition: Selections
-    ) -> AsyncGenerator[pb.ConsumeSelectedResponse]:
-        """Send the selected batches up to the present end, in at least one response. The last
-        response has the newest number that the client had sent before this call."""
-        number = self._asked
-        end = partition.offset
-        while True:
-            self._skip_to(partition.offset)
-            offset = self._offset
-            fetched = await self._broker.fetch(
-                begin.topic,
-                begin.partition,
-                offset,
-                self._limits.fetch_bytes,
-                0.0,
-                begin.allow_follower,
-                TopicId(begin.topic_id),
-                # Selecting needs plain bodies, so no client is spared their translation.
-                methods=NO_METHODS,
-            )
-            # Checked after the fetch, whose error is better: it names the new leader.
-            if self._is_interrupted:
-                raise NotLeader("this node's replica of the partition has changed")
-            data = bytes(fetched.without_holes(offset))
-            async with aclosing(self._selected(data, offset)) as results:
-                async for batches, next_offset in results:
-                    self._offset = next_offset
-                    is_last = next_offset >= end
-                    if is_last:
-                        self._answered = number
-                    yield pb.ConsumeSelectedResponse(
-                        batches=batches, next_offset=next_offset, number=self._answered
-                    )
-                    # Let other tasks run: the read and the send may both have finished at once.
-                    await defer_if_long(Work.READ)
-                    if is_last:
-                        return
+    async def _next_response(
+        self,
+        begin: pb.ConsumeSelectedRequest,
+        partition: Selections,
+        number: int,
+        end: int,
+        hold: Hold,
+    ) -> pb.ConsumeSelectedResponse:
+        """Return the next selected batches. The response that reaches ``end`` has ``number``."""
+        self._skip_to(partition.offset)
+        offset, limits = self._offset, self._limits
+        fetch = partial(
+            self._broker.fetch,
+            begin.topic,
+            begin.partition,
+            offset,
+            allow_follower=begin.allow_follower,
+            topic_id=TopicId(begin.topic_id),
+            # Selecting needs plain bodies, so no client is spared their translation.
+            methods=NO_METHODS,
+            hold=hold,
+        )
+        fetched = await hold.read(fetch, offset, limits.fetch_bytes, 0.0, limits.heartbeat_s)
+        # Checked after the fetch, whose error is better: it names the new leader.
+        if self._is_interrupted:
+            raise NotLeader("this node's replica of the partition has changed")
+        async with self._broker.response_memory.converting(fetched):
+            batches, offset = await self._selected(bytes(fetched.without_holes(offset)), offset)
+        self._offset = offset
+        if offset >= end:
+            self._has_caught_up, self._answered = True, number
+        return pb.ConsumeSelectedResponse(
+            batches=batches, next_offset=offset, number=self._answered
+        )
 
-    async def _selected(self, data: bytes, offset: int) -> AsyncGenerator[tuple[bytes, int]]:
-        """The selected batches of ``data`` for each response, with the offset after those that
-        were searched. There is at least one."""
+    async def _selected(self, data: bytes, offset: int) -> tuple[bytes, int]:
+        """The selected batches of ``data``, and the offset after those that were searched."""
         parts: list[Buffer] = []
         searches = 0
         for page in pages_of(data, offset):
             while page and offset < page.next_offset:
                 if searches == _MAX_SEARCHES:
-                    yield b"".join(parts), offset
-                    parts, searches = [], 0
-                elif searches:
-                    await defer_if_long(Work.READ)
+                    return b"".join(parts), offset
+                await defer_if_long(Work.READ)
                 searches += 1
                 numbers, offset = self._selectors.batches_in(page, offset)
                 for number in numbers:
                     parts += page.heads[number], page.bodies[number]
             offset = page.next_offset
-        yield b"".join(parts), offset
+        return b"".join(parts), offset
 
     def _skip_to(self, offset: int) -> None:
         """Move on to ``offset``, unless a selected batch may still be unread."""

@@ -96,6 +96,8 @@ class Call(Protocol):
     """Its connection, for the scheduler."""
     is_sending: bool
     """The call has given a message to its transport, which has not asked for the next one yet."""
+    is_over_budget: bool
+    """The node has no memory for further records of this call."""
 
     @property
     def consume(self) -> Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]:
@@ -231,9 +233,7 @@ class TailReadings:
             if reading.task is not None:
                 self._leave_place(reading)
         for member, numbers in reading.members.items():
-            for number in numbers:
-                del member.subscriptions[number]
-            member.put(numbers, b"")
+            _end_subscriptions(member, numbers)
 
     async def _read(self, reading: Reading, first: Call) -> bool:
         """Pass on responses, which are read with the identity of ``first``. Returns True when the
@@ -262,15 +262,17 @@ class TailReadings:
                 is_far_behind = 0 < source.max_lag_bytes < _lag_bytes(message, reading.offset)
                 encoded, size_bytes = message.SerializeToString(), len(message.batches)
                 full_calls = self._deliver(reading, encoded, message.next_offset, size_bytes)
+                is_at_end = reading.offset >= message.high_watermark
+                del message, encoded  # the next read may wait
                 if is_far_behind:
                     return False
-                # A slow call that is alone holds up no other, so it keeps its reading.
-                if full_calls and len(members) == 1:
+                # A slow call that is alone holds up no other, so it keeps its reading. But that
+                # keeps a copy of its last response.
+                if full_calls and len(members) == 1 and not full_calls[0].is_over_budget:
                     await full_calls[0].wait_for_room()
                     continue
                 for member in full_calls:
                     self._separate(reading, member)
-                is_at_end = reading.offset >= message.high_watermark
                 if len(members) >= PACED_CALLS and is_at_end:
                     self._pause(source, list(members))
                 # With quotas, the place includes the call, so that different calls never meet.
@@ -410,8 +412,10 @@ class TailReadings:
             )
         reading.offset = next_offset
         full_calls = []
-        for call, numbers in reading.members.items():
-            if not call.put(numbers, response):
+        for call, numbers in list(reading.members.items()):
+            if call.is_over_budget and size_bytes:
+                _end_subscriptions(call, reading.members.pop(call))
+            elif not call.put(numbers, response):
                 full_calls.append(call)
         return full_calls
 
@@ -458,6 +462,12 @@ class TailReadings:
             began_s = loop.time()
             # The tasks of the calls run first. Those that are still sending then are the slow ones.
             loop.call_soon(set_timer)
+
+
+def _end_subscriptions(call: Call, numbers: dict[int, None]) -> None:
+    for number in numbers:
+        del call.subscriptions[number]
+    call.put(numbers, b"")
 
 
 def _pass_on_bug(reading: Reading, task: "asyncio.Task[None]") -> None:

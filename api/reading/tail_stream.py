@@ -13,6 +13,12 @@ from typing import Final
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.api.reading.tail_readings import Reading, TailMessage, TailReadings
 from quorumlog.api.serving.duplex import Duplex
+from quorumlog.broker.response_memory import (
+    SMALL_BYTES,
+    UNCOUNTED_BYTES,
+    Hold,
+    ResponseMemory,
+)
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.scheduler import CLIENT
@@ -32,8 +38,8 @@ class TailStream:
     """One call of Tail. ``readings`` read for its subscriptions, and pass responses to :meth:`put`.
 
     While ``MAX_UNSENT_BYTES`` wait for the client, each subscription stops after its next response.
-    So a client that does not read takes the memory of one more response for each subscription, as
-    it does with Consume, the call that streams one partition.
+    If the node has no memory for that response, the subscription ends, and the client continues
+    with Consume, the call that streams one partition.
 
     Attributes:
         consume: reads a partition as this call's caller. The readings call it.
@@ -41,21 +47,29 @@ class TailStream:
             one partition, possibly for several calls. ``readings`` keeps this up to date.
         is_sending: a message waits for the transport, or was yielded and the server has not asked
             for the next one yet. ``readings`` then counts this client as slow.
+        is_over_budget: its messages take more memory than the node can spare.
     """
 
     def __init__(
-        self, readings: TailReadings, duplex: Duplex[pb.TailRequest], consume: Consume
+        self,
+        readings: TailReadings,
+        duplex: Duplex[pb.TailRequest],
+        consume: Consume,
+        memory: ResponseMemory,
     ) -> None:
         self.consume = consume
         self.client = CLIENT.get()
         self.subscriptions: dict[int, Reading] = {}
-        self.is_sending = False
+        self.is_sending = self.is_over_budget = False
         self._readings = readings
         self._duplex = duplex
         self._refused: TailMessage | None = None
         """The next message, which the transport has not taken at once."""
         self._unsent: deque[tuple[list[int], bytes]] = deque()
         self._unsent_bytes = 0
+        self._sending_bytes = 0
+        self._memory = memory
+        self._hold = Hold(memory)
         self._has_room = asyncio.Event()
         self._wakeup = Wakeup()
         self._error: BaseException | None = None
@@ -77,6 +91,7 @@ class TailStream:
                     self.is_sending = True
                     yield self._next_message()
                     self.is_sending = False
+                    self._note_sent()
                 else:
                     self._has_room.set()
                     await self._wakeup.wait()
@@ -88,6 +103,7 @@ class TailStream:
             # Free the memory now: a shared reading may still refer to this call.
             self._unsent.clear()
             self._refused = None
+            self._hold.release()
             ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
             await asyncio.wait([reader, *filter(None, ended)])
 
@@ -108,7 +124,8 @@ class TailStream:
             unsent.append((list(numbers), encoded))
             self._unsent_bytes += len(encoded)
         self._unsent_bytes += len(numbers) * _ID_BYTES
-        return self._unsent_bytes < MAX_UNSENT_BYTES
+        self._count_memory()
+        return self._unsent_bytes < MAX_UNSENT_BYTES and not self.is_over_budget
 
     def flush(self) -> None:
         """Send what is queued. The task of the call is woken only for what has to wait."""
@@ -116,12 +133,14 @@ class TailStream:
             message = self._next_message()
             if not self._duplex.send_now(message):
                 self._refused, self.is_sending = message, True
-            elif not self._unsent:
-                return
+            else:
+                self._note_sent()
+                if not self._unsent and self._has_room.is_set():
+                    return
         self._wakeup.notify()
 
     async def wait_for_room(self) -> None:
-        if self._unsent_bytes >= MAX_UNSENT_BYTES:
+        if self._unsent_bytes >= MAX_UNSENT_BYTES or self.is_over_budget:
             self._has_room.clear()
             await self._has_room.wait()
 
@@ -148,6 +167,16 @@ class TailStream:
             )
         self._readings.begin(self, {number: None}, request)
 
+    def _note_sent(self) -> None:
+        self._sending_bytes = 0
+        self._count_memory()
+
+    def _count_memory(self) -> None:
+        size_bytes, hold = self._unsent_bytes + self._sending_bytes, self._hold
+        if size_bytes > UNCOUNTED_BYTES or hold.size_bytes:
+            hold.keep(size_bytes)
+            self.is_over_budget = size_bytes > SMALL_BYTES and self._memory.room_for(hold.owner) < 0
+
     def _next_message(self) -> TailMessage:
         if self._refused is not None:
             message, self._refused = self._refused, None
@@ -159,4 +188,5 @@ class TailStream:
             deliveries.append((numbers, encoded))
             size_bytes += len(numbers) * _ID_BYTES + len(encoded)
         self._unsent_bytes -= size_bytes
+        self._sending_bytes = size_bytes
         return self._readings.message_of(deliveries)

@@ -1,25 +1,41 @@
 """Serves ``quorumlog.v1.Records/Read``, which reads the partitions of a topic in one stream."""
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Iterator
+from functools import partial
 from typing import Final
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.response_memory import (
+    SMALL_BYTES,
+    Hold,
+    ResponseMemory,
+)
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
-from quorumlog.errors import InvalidArgument, PartitionOutOfRange
+from quorumlog.errors import (
+    CodecUnavailable,
+    InvalidArgument,
+    InvalidBatch,
+    PartitionOutOfRange,
+    ProtocolError,
+)
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.log.format.records import parse_plain
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 
-_MESSAGE_BYTES: Final = 1024 * 1024
-"""Maximum size of the records of a response, unless a single one is larger. The default limit of
-gRPC clients is 4 MiB."""
+_MESSAGE_BYTES: Final = 128 * 1024
+"""Maximum size of the records of a response, unless a single one is larger. Each is one step."""
+
+_MAX_EXPANSION: Final = 4
+"""Of compressed batches, about this many times the size of a read is kept. The rest is read again.
+"""
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
 """Approximate size of the data that is read ahead for one call, for all partitions together."""
@@ -41,6 +57,7 @@ class TopicReader:
         """Raises UnknownTopic, TopicRecreated, PartitionOutOfRange, InvalidArgument."""
         self._metadata = broker.metadata
         self._relay = relay
+        self._memory = broker.response_memory
         self._heartbeat_s = limits.heartbeat_s
         self._topic = request.topic
         self._topic_id = TopicId(request.topic_id) or self._metadata.topic_id(request.topic)
@@ -104,21 +121,23 @@ class TopicReader:
         offset = await self._relay.find_offset(topic, partition, start, topic_id)
         now_s = asyncio.get_running_loop().time
         reported, reported_s = offset, now_s()
+        is_behind = end is not None
         while end is None or offset < end:
-            fetch = await self._relay.fetch(
-                topic,
-                partition,
-                offset,
-                self._fetch_bytes,
-                self._heartbeat_s,
-                topic_id,
-                self._wanted,
-            )
-            for records in fetched_slices(fetch, offset, end):
-                yield _response(records, partition)
-            # A long run of removed records has no response, and must not block other tasks.
-            await defer_if_long(Work.READ)
-            offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
+            with Hold(self._memory, owner=self) as hold:
+                if is_behind:  # otherwise another node might send records in vain
+                    await hold.reserve(self._fetch_bytes)
+                place = (topic, partition, offset)
+                fetch = partial(
+                    self._relay.fetch, *place, topic_id=topic_id, wanted=self._wanted, hold=hold
+                )
+                fetched = await hold.read(fetch, offset, self._fetch_bytes, self._heartbeat_s)
+                slices, offset = await held_slices(self._memory, hold, fetched, offset, end)
+                is_behind = offset < fetched.high_watermark
+                del fetched
+                while slices:
+                    if hold.granted_bytes:
+                        await defer(Work.READ)
+                    yield _response(slices.popleft(), partition)
             if (
                 self._wanted is not None
                 and offset > reported
@@ -158,6 +177,33 @@ def _starts(
     return {
         partition: At(known[partition]) if partition in known else start for partition in partitions
     }
+
+
+async def held_slices(
+    memory: ResponseMemory, hold: Hold, fetch: Fetch, start: int, end: int | None = None
+) -> tuple[deque[PageSlice], int]:
+    """Return the first of :func:`fetched_slices`, and the offset after them. For a slow client,
+    they take less memory than that iterator, which has several copies of a batch."""
+    slices: deque[PageSlice] = deque()
+    size_bytes = 0
+    next_offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
+    # Also without slices: a long run of removed records must not block other tasks.
+    await defer_if_long(Work.READ)
+    async with memory.converting(fetch):
+        try:
+            for records in fetched_slices(fetch, start, end):
+                if size_bytes >= _MAX_EXPANSION * max(hold.granted_bytes, SMALL_BYTES):
+                    next_offset = records.offsets[0]
+                    break
+                slices.append(records)
+                size_bytes += len(records.body)
+                await defer_if_long(Work.READ)
+        except (ProtocolError, InvalidBatch, CodecUnavailable):
+            if not slices:
+                raise
+            next_offset = slices[-1].offsets[-1] + 1  # the next read begins with the error
+    hold.keep(size_bytes)
+    return slices, next_offset
 
 
 def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:

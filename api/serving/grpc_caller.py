@@ -10,6 +10,7 @@ it. A node proves that it is one by its certificate, or by a token that ``NodeTo
 """
 
 import json
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final
@@ -110,6 +111,9 @@ class GrpcCaller(Caller):
                 # origin.
                 return not principal or bool(self.credentials(node_tokens).origin)
         return False
+
+    def after_response(self, callback: Callable[[], None]) -> None:
+        self.context.add_done_callback(lambda _: callback())
 
     def _metadata(self) -> Any:
         details = self._details

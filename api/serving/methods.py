@@ -28,6 +28,7 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
+from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
 from quorumlog.broker.access.call_rules import Callers, rule_of
 from quorumlog.broker.access.callers import Caller
@@ -142,7 +143,7 @@ class Method:
         except Exception as error:
             # Callers end streams by cancelling them. The services count the single requests.
             reason = reason_of(error, caller)
-            if reason != CANCELLED:
+            if reason != CANCELLED and not isinstance(error, RequestAgain):
                 self._requests.errors[self.path, reason].value += 1
             raise
         finally:
@@ -221,6 +222,7 @@ class Method:
         async with aclosing(self.handler(argument, caller)) as responses:
             async for response in responses:
                 encoded = response.SerializeToString()
+                del response  # the client may take long
                 if read_from is not None and rates.are_set:
                     turn = rates.book_read(
                         call.principal, [(read_from, len(encoded))], is_call=not self._rule.waits
@@ -228,6 +230,7 @@ class Method:
                     if self._rule.waits:  # otherwise its next request waits
                         await turn.wait()
                 await messages.send(encoded)
+                del encoded  # so may the next response
 
 
 class MethodTable:

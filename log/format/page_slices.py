@@ -18,8 +18,8 @@ from quorumlog.log.format.page import Joined, Page
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import parse_plain, plain_body
 
-SLICE_RECORDS: Final = 2000
-"""So many records take some milliseconds to decode and encode."""
+SLICE_RECORDS: Final = 1000
+"""So many records take about a millisecond to decode and encode."""
 
 
 class PageSlice(NamedTuple):

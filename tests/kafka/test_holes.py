@@ -72,6 +72,7 @@ async def test_a_fetch_at_any_offset_begins_with_the_next_record(version, max_by
     kept = sorted((letters.rindex(it), it.encode()) for it in set(letters))
     async with compacted(*batches) as wire:
         for offset in range(len(letters)):
+            await asyncio.sleep(0.001)  # so many requests at one instant would look like a livelock
             (found,) = await wire.fetch("t", offset, version=version, max_bytes=max_bytes)
             # As in Kafka, a batch that compaction has not changed is sent from its beginning.
             first = batches_in(found.records)[0]

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.response_memory import OWNER_BYTES, ResponseMemory
 from quorumlog.kafka import read_ahead
 from quorumlog.kafka.wire.codes import Code
 from support.brokers import Brokers
@@ -109,10 +110,10 @@ async def test_connections_share_a_limit_and_give_their_part_back(end):
     async def prepare():
         return [], 0
 
-    budget = read_ahead.ReadAheadBudget()
-    first, second = read_ahead.ReadAhead(budget), read_ahead.ReadAhead(budget)
+    memory = ResponseMemory()
+    first, second = read_ahead.ReadAhead(memory, 1), read_ahead.ReadAhead(memory, 2)
     for connection in (first, first, second, second):
-        connection.begin({"key": prepare}, read_ahead.MAX_BYTES_OF_NODE)
+        connection.begin({"key": prepare}, OWNER_BYTES)
     assert first
     assert not second
     if end == "close":
@@ -121,5 +122,5 @@ async def test_connections_share_a_limit_and_give_their_part_back(end):
         await asyncio.sleep(2 * read_ahead.KEEP_S)
     else:
         first.begin({}, 0)
-    assert budget.size_bytes == 0
+    assert memory.used_bytes == 0
     assert not first

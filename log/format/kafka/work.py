@@ -3,7 +3,8 @@
 The unit is about a nanosecond, which is also the cost of copying a byte a few times.
 
 A large batch would block the event loop. So a check, a translation or a compression adds up the
-costs of its steps, and yields whenever they fill a *slice* of about 1 ms.
+costs of its steps, and yields whenever they fill a *slice*. That is well below the scheduler's
+millisecond, because a slow core takes several times the estimate.
 """
 
 from collections.abc import Generator
@@ -11,7 +12,7 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-SLICE: Final = 1_000_000
+SLICE: Final = 200_000
 RECORD: Final = 1_000
 HEADER: Final = 1_000
 BATCH: Final = 10_000

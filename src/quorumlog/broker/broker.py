@@ -49,6 +49,10 @@ from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import ReplicaStates
 from quorumlog.broker.reports.usage import DiskFault, Usage
+from quorumlog.broker.response_memory import (
+    Hold,
+    ResponseMemory,
+)
 from quorumlog.broker.status.gossip_view import RUNNING, without_removed
 from quorumlog.broker.status.safety import names_of, with_impaired
 from quorumlog.broker.tables import NodeTables
@@ -140,6 +144,7 @@ class Broker:
         self._translations: TurnCache[tuple[int, int], tuple[Fetch, Fetch]] = TurnCache()
         self._stable_fetches: TurnCache[int, tuple[Fetch, Fetch]] = TurnCache()
         self.storage = Storage(self._metadata)
+        self.response_memory = ResponseMemory()
         self.converted_bytes = 0
         """The sum of the bodies that were converted for the setting ``compression``. That has no
         pauses, so a caller with many batches lets other tasks run as this grows."""
@@ -656,6 +661,7 @@ class Broker:
         *,
         methods: int = ALL_METHODS,
         isolation: Isolation = _STABLE,
+        hold: Hold | None = None,
     ) -> Fetch:
         """Committed batches from ``offset`` on: about ``max_bytes``, at least one batch.
 
@@ -666,6 +672,7 @@ class Broker:
         Otherwise only the leader answers. With ``max_bytes`` 0, the call never returns data. With
         ``wanted``, it returns the matching records of a limited part of the log, perhaps none.
         Batches are translated if a reader of ``methods`` cannot decode them (``translation.py``).
+        A reader that is behind gets only as much as its ``hold`` can take, perhaps nothing.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
@@ -685,6 +692,10 @@ class Broker:
             if not allow_follower:
                 self._leading(info)
         start, end = self._range_around(replica, offset, isolation)
+        if hold is not None and max_bytes and offset < end and not replica.log.is_near_end(offset):
+            if offset < replica.log.start_offset:
+                hold.set_apart("bucket")  # which may hang
+            max_bytes = hold.take(max_bytes)
         if offset >= end or not max_bytes:
             return Fetch(b"", offset, start, end)
         # Taken before the read, during which the partition may forget aborted ranges.
@@ -792,7 +803,8 @@ class Broker:
         key = (id(fetch), methods)
         shared = self._translations.get(key)
         if shared is None:
-            result = await translated(fetch, methods, max_bytes)
+            async with self.response_memory.converting(fetch):
+                result = await translated(fetch, methods, max_bytes)
             # With `fetch`, so that no other object gets its id.
             shared = self._translations.put(key, (fetch, result))
         return shared[1]

@@ -14,6 +14,9 @@ from typing import Final, TypeVar
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.peer_calls import PeerCalls
+from quorumlog.broker.response_memory import (
+    Hold,
+)
 from quorumlog.broker.translation import NO_METHODS, translated
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (
@@ -103,6 +106,7 @@ class LeaderRelay:
         max_wait_s: float,
         topic_id: TopicId,
         wanted: ReadFilter | None = None,
+        hold: Hold | None = None,
     ) -> Fetch:
         """Like :meth:`Broker.fetch`, from the leader. No batch has a codec of release 0.4."""
         request = pb.FetchRequest(
@@ -133,6 +137,7 @@ class LeaderRelay:
                 topic_id=topic_id,
                 wanted=wanted,
                 methods=NO_METHODS,
+                hold=hold,
             ),
             remotely,
             topic_id,

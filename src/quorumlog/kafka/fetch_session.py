@@ -32,9 +32,13 @@ from operator import attrgetter
 from typing import Final
 
 from quorumlog.broker.partition.watchers import Watchers
+from quorumlog.broker.response_memory import (
+    Hold,
+    ResponseMemory,
+)
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.read_ahead import ReadAhead, ReadAheadBudget
+from quorumlog.kafka.read_ahead import ReadAhead
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.fetch import (
     FetchPartition,
@@ -78,7 +82,6 @@ class FetchSessions:
 
     def __init__(self) -> None:
         self.partitions = 0
-        self.read_ahead = ReadAheadBudget()
         self._last_id = 0
 
     def new_id(self) -> int:
@@ -172,13 +175,15 @@ class FetchSession:
         topics: by what the client calls them.
         partitions: in the order of the last full request.
         caught_up_s: when the client last got records, if those were all that there were.
+        hold: the memory of the present response. The connection releases it when that is sent.
     """
 
-    def __init__(self, shared: FetchSessions) -> None:
+    def __init__(self, shared: FetchSessions, memory: ResponseMemory) -> None:
         self.topics: dict[TopicKey, FollowedTopic] = {}
         self.partitions: dict[Followed, None] = {}
         self.caught_up_s = -math.inf
-        self.read_ahead = ReadAhead(shared.read_ahead)
+        self.hold = Hold(memory)
+        self.read_ahead = ReadAhead(memory, self.hold.owner)
         self._shared = shared
         self._counted = 0
         """Its part of the partitions in ``_shared``."""

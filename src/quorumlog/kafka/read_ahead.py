@@ -12,12 +12,15 @@ import math
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from typing import Any, Final
 
+from quorumlog.broker.response_memory import (
+    Hold,
+    ResponseMemory,
+)
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.types import Buffer
 
 MIN_BYTES: Final = 64 * 1024
 """A partition is read ahead only after a response with this much of it."""
-MAX_BYTES_OF_NODE: Final = 64 * 1024 * 1024
 KEEP_S: Final = 1.0
 """A result is dropped after this time. A consumer that takes longer gets no further ones."""
 
@@ -26,19 +29,12 @@ Batches = tuple[list[Buffer], int]
 Prepare = Callable[[], Coroutine[Any, Any, Batches]]
 
 
-class ReadAheadBudget:
-    """The bytes that all connections of a node are preparing or keeping."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 0
-
-
 class ReadAhead:
     """The prepared results of one connection."""
 
-    def __init__(self, budget: ReadAheadBudget) -> None:
-        self._budget = budget
-        self._size_bytes = 0
+    def __init__(self, memory: ResponseMemory, owner: Hashable) -> None:
+        self._memory = memory
+        self._hold = Hold(memory, owner)
         self._tasks: dict[Hashable, asyncio.Task[Batches]] = {}
         self._replay_until_s = -math.inf
         self._alarm = Alarm(self._drop)
@@ -46,16 +42,15 @@ class ReadAhead:
     def begin(self, work: Mapping[Hashable, Prepare], size_bytes: int) -> None:
         """Replace the results with those of ``work``, which have at most ``size_bytes``. Call this
         after each response. Only the second one in a row with work is taken for a replay."""
-        if self._size_bytes or self._tasks:
+        if self._hold.size_bytes or self._tasks:
             self._drop()
         if not work:
             self._replay_until_s = -math.inf
             return
         now_s = asyncio.get_running_loop().time()
         is_replay, self._replay_until_s = now_s < self._replay_until_s, now_s + KEEP_S
-        if is_replay and self._budget.size_bytes + size_bytes <= MAX_BYTES_OF_NODE:
-            self._size_bytes = size_bytes
-            self._budget.size_bytes += size_bytes
+        if is_replay and size_bytes <= self._memory.room_for(self._hold.owner):
+            self._hold.keep(size_bytes)
             self._tasks = {key: asyncio.create_task(prepare()) for key, prepare in work.items()}
             self._alarm.set(self._replay_until_s)
 
@@ -65,6 +60,11 @@ class ReadAhead:
     def take(self, key: Hashable) -> "asyncio.Task[Batches] | None":
         return self._tasks.pop(key, None)
 
+    def hand_over(self, response: Hold, max_bytes: int) -> None:
+        """Give the memory to the response that will have the results."""
+        if self._hold.size_bytes:
+            self._hold.pass_to(response, max(max_bytes, 1))
+
     def close(self) -> None:
         self._drop()
         self._alarm.close()
@@ -73,5 +73,4 @@ class ReadAhead:
         for task in self._tasks.values():
             task.cancel()
         self._tasks = {}
-        self._budget.size_bytes -= self._size_bytes
-        self._size_bytes = 0
+        self._hold.release()

@@ -48,7 +48,7 @@ from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
-from quorumlog.runtime.scheduler import CLIENT, Work, defer_if_long
+from quorumlog.runtime.scheduler import CLIENT, Work, defer, defer_if_long
 from quorumlog.types import Buffer
 
 MAX_REQUEST_BYTES: Final = 32 * 1024 * 1024
@@ -69,6 +69,8 @@ _USE_SASL: Final = (
     "a token as the password"
 )
 
+_BULK_BYTES: Final = 256 * 1024
+"""A larger request is work that can wait from its first step on."""
 _SIZE_BYTES: Final = 4
 _SASL_KEYS: Final = (sasl_handshake.API.request.KEY, sasl_authenticate.API.request.KEY)
 
@@ -92,7 +94,7 @@ class Session:
         self._node = node
         self._closing = closing = Closing(self._stop_waiting)
         self._loop = asyncio.get_running_loop()
-        fetches = FetchSession(node.fetch_sessions)
+        fetches = FetchSession(node.fetch_sessions, node.broker.response_memory)
         self._peer = Peer(credentials, Appender(node.broker), fetches, closing, self._loop.time)
         self._stream = stream
         self._needs_permissions = needs_permissions
@@ -138,6 +140,7 @@ class Session:
             closing.cause = None  # its traceback has the last request
             self._unanswered.close()
             self._peer.fetches.close()
+            self._peer.fetches.hold.release()
             self._idle_limit.close()
             self._transfer_limit.close()
             self._stream.close()
@@ -194,6 +197,7 @@ class Session:
             # So a client that does not read has few responses in memory, however many it asks for.
             if stream.must_drain:
                 await stream.drain()
+            self._peer.fetches.hold.release()
             if self._pacing.owed is not None:
                 await self._pacing.pause()
 
@@ -252,7 +256,10 @@ class Session:
         if self._stream.unread_bytes < size_bytes:
             await self._receive(size_bytes, self._transfer_limit, TRANSFER_S)
         frame = self._stream.take(size_bytes)
-        await defer_if_long(Work.REQUEST)
+        if size_bytes > _BULK_BYTES:
+            await defer(Work.BULK_WRITE)
+        else:
+            await defer_if_long(Work.REQUEST)
         if self._closing.has_begun:
             return
         if self._peer.sends_bare_token:
@@ -263,7 +270,7 @@ class Session:
             self._is_in_request = False
         if response is not None:
             await self._unanswered.wait_until_empty()
-            self._stream.write(response)
+            await self._stream.send(response)
 
     def _take_bare_token(self, frame: bytes) -> bytes:
         """After version 0 of SaslHandshake, a frame with the node's answer means success, and the

@@ -8,11 +8,12 @@ there without a wait, and copies each once.
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
 from quorumlog.kafka.alarm import Alarm
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import Buffer
 
 TRANSFER_S: Final = 60.0
@@ -25,6 +26,8 @@ _BUFFER_BYTES: Final = 512 * 1024
 _LARGE_PART_BYTES: Final = 4096
 """Smaller parts are joined, when they arrive and before a write: a copy costs less than a buffer of
 their own."""
+_STEP_BYTES: Final = 512 * 1024
+"""To encrypt this much and copy it to the kernel takes about a millisecond."""
 
 
 class Stream(asyncio.Protocol):
@@ -116,6 +119,17 @@ class Stream(asyncio.Protocol):
             # This keeps the default limits, and calls pause_writing if necessary. writelines does
             # not in Python 3.12.0 to 3.12.8 and 3.13.0 to 3.13.1 (CVE-2024-12254).
             self._transport.set_write_buffer_limits()
+
+    async def send(self, parts: Sequence[Buffer]) -> None:
+        """As :meth:`write`, but a large response leaves in steps, as the client takes it. Nothing
+        else may be written meanwhile. Also raises as :meth:`drain`."""
+        if sum(map(len, parts)) <= _STEP_BYTES:
+            self.write(parts)
+            return
+        for step in _steps_of(parts):
+            await self.drain()
+            await defer(Work.READ)
+            self.write(step)
 
     async def drain(self) -> None:
         """Wait until the client has taken most of what was written. Raises the error of the
@@ -240,3 +254,19 @@ class Stream(asyncio.Protocol):
         self._has_ended = True
         self.on_end()
         self._wake()
+
+
+def _steps_of(parts: Sequence[Buffer]) -> Iterator[list[Buffer]]:
+    step: list[Buffer] = []
+    room_bytes = _STEP_BYTES
+    for part in parts:
+        rest = part
+        while len(rest) >= room_bytes:
+            view = memoryview(rest)
+            yield [*step, view[:room_bytes]]
+            step, rest, room_bytes = [], view[room_bytes:], _STEP_BYTES
+        if rest:
+            step.append(rest)
+            room_bytes -= len(rest)
+    if step:
+        yield step

@@ -15,11 +15,15 @@ A session runs in the node's event loop. Two subclasses override its methods:
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from quorumlog.api.serving.methods import Method
 from quorumlog.broker.access.call_rules import rule_of
-from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
+from quorumlog.broker.response_memory import (
+    UNCOUNTED_BYTES,
+)
 from quorumlog.errors import (
     NodeTooOld,
     OutcomeUnknown,
@@ -72,23 +76,35 @@ class Session(Link):
         """The tasks of all open calls, by the number of the call."""
         self._streams: dict[int, Messages] = {}
         """The messages of those open calls that are streams."""
+        self._drained: asyncio.Future[None] | None = None
+        """Exists while the buffer for responses is full."""
 
     @property
     def has_unary_calls(self) -> bool:
         return len(self._tasks) > len(self._streams)
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._note_drained()
         self._leave()
 
     def pause_writing(self) -> None:
         """Stop reading requests while the buffer for responses is full. Otherwise a client that
         reads no responses could fill the memory of the node."""
+        self._drained = asyncio.get_running_loop().create_future()
         if self.transport is not None:
             self.transport.pause_reading()
 
     def resume_writing(self) -> None:
+        self._note_drained()
         if self.transport is not None and not self.transport.is_closing():
             self.transport.resume_reading()
+
+    def when_drained(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the client has taken most responses, or has gone."""
+        if self._drained is None:
+            callback()
+        else:
+            self._drained.add_done_callback(lambda _: callback())
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle one frame from the client."""
@@ -119,6 +135,18 @@ class Session(Link):
         self._leave()
         if self._tasks:
             await asyncio.wait(self._tasks.values())
+
+    def _note_drained(self) -> None:
+        if self._drained is not None:
+            self._drained.set_result(None)
+            self._drained = None
+
+    async def _send_on(self, stream: Messages, message: bytes) -> None:
+        """Return only when a large message has left, because the credits of all streams together
+        are no limit for the buffer."""
+        await stream.send(message)
+        if self._drained is not None and len(message) > UNCOUNTED_BYTES:
+            await asyncio.wait([self._drained])
 
     def _is_refused(self, kind: int, call: int) -> bool:
         """Refuse a frame with a request if the directory is no longer in its place, and return
@@ -151,9 +179,9 @@ class Session(Link):
         try:
             method = self._method(path, is_stream=stream is not None)
             if stream is None:
-                self.send(calls.MESSAGE, call, await method.unary(request, LOCAL_CALLER))
+                self.send(calls.MESSAGE, call, await method.unary(request, _SessionCaller(self)))
             else:
-                await method.stream(stream.receive, stream.send, LOCAL_CALLER)
+                await method.stream(stream.receive, partial(self._send_on, stream), LOCAL_CALLER)
                 self.send(calls.END, call)
         except QuorumlogError as error:
             self.send(calls.ERROR, call, calls.encode_error(error))
@@ -181,3 +209,17 @@ class Session(Link):
         if len(self._tasks) > MAX_CALLS:
             raise Overloaded(f"a client may have {MAX_CALLS} open calls")
         return method
+
+
+class _SessionCaller(Caller):
+    """As ``LOCAL_CALLER``, for a response that may wait in the buffer of ``session``."""
+
+    __slots__ = ("_session",)
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(LOCAL_CALLER._credentials)
+        self._session = session
+
+    def after_response(self, callback: Callable[[], None]) -> None:
+        # The task of the call writes the response before it waits again.
+        asyncio.get_running_loop().call_soon(self._session.when_drained, callback)

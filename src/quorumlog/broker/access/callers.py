@@ -139,6 +139,11 @@ class Caller:
         ``principal`` is as in :meth:`connection`."""
         return False
 
+    def after_response(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` when the response of a unary call has left the node's memory. The
+        handler calls this last, in the task of the call."""
+        callback()
+
 
 LOCAL_CALLER: Final = Caller(Credentials(is_node=True, origin="local"))
 """A process with access to the data directory. Like a node, it may do everything."""

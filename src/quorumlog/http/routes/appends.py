@@ -51,7 +51,7 @@ _WINDOW_S: Final = 3600
 _MAX_RECORDS_ONCE: Final = 500
 _MAX_HEADERS_ONCE: Final = 5000
 _MAX_BYTES_ONCE: Final = 900 * 1024
-_ITEMS_PER_STEP: Final = 500
+_ITEMS_PER_STEP: Final = 200
 """Of records and headers, which the producer encodes without a pause."""
 _MAX_REPEATED_BYTES: Final = 4 * 1024 * 1024
 _OBJECT_BYTES: Final = 300

@@ -18,8 +18,8 @@ The *deltas* of a stored batch are the offsets of its records, counted from its 
 have gaps after compaction.
 
 A large batch would block the event loop. So :func:`translate` and its helpers are generators: they
-add up estimated costs in a ``Work``, and yield nothing after each ``SLICE`` of about 1 ms. The
-caller lets other tasks run there (``in_steps``), and takes the return value as the result.
+add up estimated costs in a ``Work``, and yield nothing after each ``SLICE``. The caller lets
+other tasks run there (``in_steps``), and takes the return value as the result.
 """
 
 import struct

@@ -24,7 +24,7 @@ they are told that the partition ends before the hole.
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Coroutine, Hashable, Iterable
+from collections.abc import Coroutine, Hashable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import groupby, islice
@@ -33,6 +33,9 @@ from typing import Any, Final, NoReturn
 
 from quorumlog.broker.access.call_rules import STORED
 from quorumlog.broker.partition.leader import LedPartition
+from quorumlog.broker.response_memory import (
+    UNCOUNTED_BYTES,
+)
 from quorumlog.broker.values import At, Fetch, Isolation
 from quorumlog.errors import InvariantViolation, NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.kafka import holes, read_ahead
@@ -89,7 +92,7 @@ class _Read:
         end: where the partition ends for this client.
         takes_markers: whether the client gets a marker if the partition ends in a hole.
         parts: the batches so far, in Kafka's format.
-        is_slow: the last pass has left it to ``task``, or found no free download.
+        is_slow: the last pass has left it to ``task``, or found no free download or memory.
     """
 
     __slots__ = (
@@ -248,6 +251,7 @@ class _Passes:
         began_s = now()
         pause_ends_s = self._end_of_pause_s(began_s)
         session, closing = self._session, self._call.peer.closing
+        session.read_ahead.hand_over(session.hold, self._max_bytes)
         while session.partitions:
             if session.has_due(self._conditions()):
                 # Only now, because most pauses have ended before the next record. A timer at the
@@ -259,8 +263,7 @@ class _Passes:
                 try:
                     await self._pass(session.take_due())
                 finally:
-                    while self._early_reads:
-                        _abandon(self._early_reads.popitem()[1])
+                    self._end_pass()
             remaining_s = began_s + self._longest_wait_s() - now()
             if remaining_s <= 0 or closing.has_begun:
                 break
@@ -306,6 +309,14 @@ class _Passes:
             elif read.is_slow:
                 self._slow.append(followed)
 
+    def _end_pass(self) -> None:
+        while self._early_reads:
+            _, task = self._early_reads.popitem()
+            _abandon(task)
+        hold = self._session.hold
+        if hold.granted_bytes:
+            hold.keep(self._size_bytes)  # the request may wait for more records now
+
     def _conditions(self) -> Hashable:
         """All that decides the result for a partition, besides the partition itself."""
         call = self._call
@@ -333,6 +344,8 @@ class _Passes:
 
         The first batch of a response is added whatever its size, so that a consumer makes progress.
         """
+        if self._size_bytes > UNCOUNTED_BYTES or self._session.hold.granted_bytes:
+            self._take_memory()
         room_bytes = min(self._max_bytes - self._size_bytes, read.room_bytes)
         if self._session.read_ahead and await self._add_prepared(read, room_bytes):
             return
@@ -343,6 +356,8 @@ class _Passes:
             read.is_slow = fetched is None
             if fetched is None or fetched.next_offset == read.offset:
                 return
+            # The read may have found that the node has memory only for a smaller response.
+            room_bytes = min(room_bytes, self._max_bytes - self._size_bytes)
             if self._size_bytes and len(fetched.data) > step_bytes:
                 if self._size_bytes + len(fetched.data) > self._max_bytes:
                     # The response is full. Each further partition would read a batch in vain.
@@ -361,19 +376,24 @@ class _Passes:
             step_bytes = max(step_bytes, holes.STEP_BYTES)
             await defer_if_long(Work.READ)
 
-    def _translate(
+    def _take_memory(self) -> bool:
+        """Limit the response to the memory that the node has for it. False: it has none."""
+        hold = self._session.hold
+        if hold.size_bytes < hold.granted_bytes:
+            hold.regain()
+        granted_bytes = hold.take(max(self._max_bytes, 1))
+        self._max_bytes = min(self._max_bytes, granted_bytes or UNCOUNTED_BYTES)
+        return granted_bytes > 0
+
+    async def _translate(
         self, read: _Read, fetched: Fetch, max_bytes: int, takes_zstd: bool
-    ) -> Awaitable[read_ahead.Batches]:
-        return self._call.node.in_steps(
-            outgoing.translate(
-                fetched.data,
-                read.offset,
-                max_bytes,
-                log_start=fetched.log_start_offset,
-                takes_zstd=takes_zstd,
-            ),
-            Work.READ,
+    ) -> read_ahead.Batches:
+        start = fetched.log_start_offset
+        steps = outgoing.translate(
+            fetched.data, read.offset, max_bytes, log_start=start, takes_zstd=takes_zstd
         )
+        async with self._broker.response_memory.converting(fetched):
+            return await self._call.node.in_steps(steps, Work.READ)
 
     def _add(self, read: _Read, parts: list[Buffer], end: int, room_bytes: int) -> None:
         """Add batches that end before offset ``end``, if they fit or the response is
@@ -436,6 +456,9 @@ class _Passes:
         is_behind = fetched.next_offset == read.offset < fetched.high_watermark
         if not is_behind or not max_bytes:
             return fetched
+        if not self._take_memory():
+            return None
+        max_bytes = min(max_bytes, self._session.hold.granted_bytes)
         if read.offset >= led.replica.log.start_offset:
             return await self._read_disk(read, led, max_bytes)
         if len(self._downloads) >= _MAX_DOWNLOADS:

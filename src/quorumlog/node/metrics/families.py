@@ -79,6 +79,14 @@ OPEN_STREAMS = _gauge(
 )
 HTTP_RESPONSES = _counter("quorumlog_http_responses_total", "Responses of the HTTP port.", "code")
 HTTP_CONNECTIONS = _gauge("quorumlog_http_connections", "Open connections of the HTTP port.")
+RESPONSE_MEMORY = _gauge(
+    "quorumlog_response_memory_bytes",
+    "Records that were read for consumers and are not sent yet. From 24 MiB on, replays get "
+    "smaller responses.",
+)
+RESPONSE_MEMORY_WAITS = _gauge(
+    "quorumlog_response_memory_waiting_reads", "Reads that wait for that memory."
+)
 
 CATALOG.begin_section("Topics")
 APPENDED_RECORDS = _counter(

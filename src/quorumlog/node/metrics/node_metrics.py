@@ -88,6 +88,7 @@ class NodeMetrics:
         self.http: HttpServer | None = None
         self.tenants: Tenants | None = None
         self._storage = core.broker.storage
+        self._response_memory = core.broker.response_memory
         self._max_names = config.metrics_max_names
         self._started_s = time.time()
         self._identity = (host.node_id, name, config.rack, quorumlog.__version__)
@@ -198,6 +199,8 @@ class NodeMetrics:
         requests.collect(samples, f.REQUEST_DURATION, f.REQUEST_ERRORS)
         for method, count in requests.open_streams.items():
             samples.set(f.OPEN_STREAMS, count.value, method.removeprefix("/"))
+        samples.set(f.RESPONSE_MEMORY, self._response_memory.used_bytes)
+        samples.set(f.RESPONSE_MEMORY_WAITS, self._response_memory.waiting)
         if self.http is not None:
             samples.set(f.HTTP_CONNECTIONS, self.http.connections)
             for code, responses in self.http.responses.items():
