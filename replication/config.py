@@ -18,8 +18,8 @@ class ReplicationConfig:
     """The limit of bytes that are appended and not committed, per replica. Above it, a leader
     raises ``Overloaded``."""
     apply_chunk_bytes: int = 4 * 1024 * 1024
-    """Bytes that are applied in one turn of the event loop. Each batch counts 8 KiB more than its
-    size. More delays the heartbeats of other groups."""
+    """Bytes in memory that are applied in one turn of the event loop. Each batch counts 8 KiB more
+    than its size. More delays the heartbeats of other groups."""
     max_waiting_messages: int = 4096
     """The limit of responses and votes that wait for a flush, per replica. Beyond it, the oldest
     are dropped.

@@ -5,8 +5,8 @@ small write takes on a fast disk. But a flush in the event loop blocks all Raft 
 
 Only a *small* flush may run in the event loop: it has at most 32 KiB to write and nothing else to
 do. That must be a single batch, unless the Raft group has no other member. A round of the journal
-is small too, unless it begins a file. Small flushes on the executor are measured, so they return to
-the event loop when the disk is fast again.
+is small too, unless it begins a file. No flush is small that may have to read from the disk. Small
+flushes on the executor are measured, so they return to the event loop when the disk is fast again.
 """
 
 import asyncio

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 class Trimmer:
     """The part of a replica that deletes and compacts the files of its log. Owned by a replica.
-    Called in the event loop. Blocking work runs on the executor, one call at a time.
+    Called in the event loop. Blocking work runs on threads, one call at a time.
 
     All methods except :meth:`apply_log_start` raise LogFenced or Closed if the log is fenced or
     closed.

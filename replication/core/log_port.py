@@ -64,7 +64,11 @@ class RaftLog(Protocol):
     def last_timestamp_ms(self) -> int: ...
 
     def term_at(self, index: int) -> Term:
-        """The term of the batch at ``index``, which is in [start_index - 1, last_index]."""
+        """The term of the batch at ``index``, which is in [start_index - 1, last_index].
+
+        A new call for a batch before ``memory_index`` needs its counterpart in
+        :mod:`quorumlog.replication.preloading`, or it may wait for the disk.
+        """
         ...
 
     def append(self, batches: Sequence[Batch]) -> None: ...

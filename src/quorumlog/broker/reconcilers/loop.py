@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
 
 _RETRY_S: Final = 0.5
 _MIN_WAIT_S: Final = 1e-6
@@ -91,6 +92,8 @@ class ReconcileLoop:
                 pass
             if self._delay_s:
                 await asyncio.sleep(self._delay_s)
+            # One change triggers many loops, and most of them look at all partitions.
+            await defer(Work.MAINTENANCE)
             # Cleared before the call, so that a change during the call causes another call.
             self._triggered.clear()
             wait_s = self._interval_s

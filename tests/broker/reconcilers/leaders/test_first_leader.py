@@ -72,3 +72,24 @@ def test_many_new_partitions_get_leaders_while_a_node_is_down(
         await cluster.until(lambda: all(cluster.leader(each.group) for each in partitions))
 
     MovingCluster(3).run(scenario)
+
+
+def test_new_partitions_save_their_first_votes_one_after_the_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for module in (first_elections, local_replicas):
+        monkeypatch.setattr(module, "ROUND_SIZE", 6)
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        create = pb.CreateTopic(name="new", partitions=18, replicas=1, candidates=["n1"])
+        await cluster.order(pb.Command(create_topic=create))
+        groups = [each.group for each in cluster.metadata.topic("new").partitions]
+        replicas, most = cluster.nodes["n1"].host.replicas, 0
+        while not all(map(cluster.leader, groups)):
+            opened = [replicas[group] for group in groups if group in replicas]
+            most = max(most, sum(each.persister.is_saving for each in opened))
+            await asyncio.sleep(0.0002)
+        assert most == 1
+
+    MovingCluster(3).run(scenario)
