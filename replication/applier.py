@@ -165,16 +165,11 @@ class Applier:
 
     async def _apply_backlog(self) -> None:
         log = self._log
-        count = min(_STEP_BATCHES, 1 + self._chunk_bytes // BATCH_COST_BYTES)
         try:
             while self.applied_index < min(log.commit_floor, log.memory_index - 1):
                 await defer(Work.CATCH_UP)
                 first, commit_index = self.applied_index + 1, log.commit_floor
-                read = partial(log.committed_slice, first, _STEP_BYTES)
-                batches = await self._reads.run(read, Work.CATCH_UP)
-                for begin in range(0, len(batches), count):
-                    await defer(Work.CATCH_UP)
-                    self._apply_batches(batches[begin : begin + count], commit_index)
+                await self._apply_from_disk(first, commit_index)
                 if self.applied_index < first and log.commit_floor == commit_index:
                     return  # the commit index is within a GAP
             self._wake()
@@ -182,6 +177,17 @@ class Applier:
             self._failed(error)
         finally:
             self._backlog = None
+
+    async def _apply_from_disk(self, first_index: int, commit_index: Index) -> None:
+        """Read and apply some batches. A large one is read alone, and never waits for a step:
+        thousands of replicas may have a backlog, and each would keep one in memory."""
+        read = partial(self._log.committed_slice, first_index, _STEP_BYTES)
+        batches = await self._reads.run(read, Work.CATCH_UP)
+        count = min(_STEP_BATCHES, 1 + self._chunk_bytes // BATCH_COST_BYTES)
+        for begin in range(0, len(batches), count):
+            if begin:
+                await defer(Work.CATCH_UP)
+            self._apply_batches(batches[begin : begin + count], commit_index)
 
     def _apply_batches(self, batches: list[Batch], commit_index: Index) -> None:
         """Apply those of the next ``batches`` that end at or before ``commit_index``."""

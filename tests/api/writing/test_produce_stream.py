@@ -15,7 +15,6 @@ from quorumlog.errors import InvalidArgument, Overloaded
 from quorumlog.log.format.batch import CODEC_ZSTD
 from quorumlog.log.format.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.scheduler import Work
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle
@@ -119,18 +118,25 @@ async def test_other_tasks_run_only_after_a_large_compressed_batch_in_a_pack(
     assert await submitted_between_turns(cluster, service, requests) == counts
 
 
-@pytest.mark.parametrize(("size_bytes", "is_bulk"), [(1000, False), (100_000, True)])
-async def test_only_large_requests_wait_for_steps_and_none_is_overtaken(
-    cluster: Brokers, service: LogService, size_bytes: int, is_bulk: bool
+@pytest.mark.parametrize(("size_bytes", "counts"), [(1000, [0, 4]), (150_000, [0, 2, 4])])
+async def test_other_tasks_run_between_large_plain_batches(
+    cluster: Brokers, service: LogService, size_bytes: int, counts: list[int]
 ) -> None:
-    scheduler = let_steps_take(0.001)
+    requests = [produce(b"a" * size_bytes, request_id=number) for number in range(4)]
+    let_steps_take(0.001)
+    assert await submitted_between_turns(cluster, service, requests) == counts
+
+
+async def test_small_requests_do_not_overtake_large_ones(
+    cluster: Brokers, service: LogService
+) -> None:
+    let_steps_take(0.001)
     stream = Stream(service)
-    sizes = [size_bytes, 1, size_bytes, 1]
+    sizes = [100_000, 1, 300_000, 1]
     await stream.send(*(produce(b"a" * size, request_id=at) for at, size in enumerate(sizes)))
     await stream.finish()
     answers = [(each.request_id, each.base_offset) for each in stream.messages]
     assert answers == [(0, 0), (1, 1), (2, 2), (3, 3)]
-    assert bool(scheduler.spent_s[Work.BULK_WRITE]) == is_bulk
 
 
 @pytest.mark.parametrize(("size_bytes", "counts"), [(1, [0, 4]), (150_000, [0, 2, 4])])
