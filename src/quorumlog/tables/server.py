@@ -44,7 +44,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.tables import commands
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import FIRST_TICK_MS, ONE_WRITER, Writers
@@ -67,11 +67,15 @@ _REFUSALS: Final = (InvalidArgument, LeaseEnded, NotFound, Overloaded, StaleFenc
 _BATCH_BYTES: Final = 512 * 1024
 """A batch gets no further command at this size. So the largest command still fits."""
 
+_BULK_COMMANDS: Final = 100
+"""A call with more commands is work that can wait."""
+
 _EXPIRED_ROWS: Final = 500
-"""One turn of the event loop expires about this number of rows."""
+"""One step expires about this number of rows."""
 
 _LISTED_HOLDERS: Final = 10
 _PAGE_ENTRIES: Final = 10_000
+_ENTRIES_PER_STEP: Final = 100
 _GET_BYTES: Final = 8 * 1024 * 1024
 _REMEMBERED_REFUSALS: Final = 10_000
 
@@ -159,13 +163,16 @@ class TableServer:
         limit = min(request.limit or _PAGE_ENTRIES, _PAGE_ENTRIES)
         keys = state.keys.page(request.prefix.encode(), request.after.encode(), limit + 1)
         response = pb.ListResponse(revision=state.end)
+        rows = [state.rows[key] for key in keys[:limit]]
+        await self._read_is_committed()
         size_bytes = 0
-        for key in keys[:limit]:
-            size_bytes += self._fill(response.entries.add(), key.decode(), state.rows[key])
+        for count, (key, row) in enumerate(zip(keys, rows, strict=False), 1):
+            size_bytes += self._fill(response.entries.add(), key.decode(), row)
             if size_bytes >= PAGE_BYTES:
                 break
+            if count % _ENTRIES_PER_STEP == 0:
+                await defer_if_long(Work.READ)
         response.has_more = len(response.entries) < len(keys)
-        await self._read_is_committed()
         return response
 
     def _fill(self, entry: pb.Entry, key: str, row: Row) -> int:
@@ -330,6 +337,8 @@ class TableServer:
             OutcomeUnknown: some of them may take effect. After other errors, none does.
         """
         limits.check_count(len(requested), "commands in one call")
+        if len(requested) > _BULK_COMMANDS:
+            await defer(Work.BULK_WRITE)
         replica = self.replica
         await self._lead()
         if admission is not None:

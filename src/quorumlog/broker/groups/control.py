@@ -17,6 +17,7 @@ from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavail
 from quorumlog.protocol import group_keys as keys
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
 from quorumlog.tables.state import TableState
@@ -51,6 +52,8 @@ async def control(
     woken = replica.add_duty()
     while True:
         try:
+            if log.term:
+                await defer(Work.MAINTENANCE)  # one change of a topic can wake thousands of duties
             # Cleared before the step, so that a change during the step ends the wait below.
             woken.clear()
             # This node leads, and its state has caught up with the log.

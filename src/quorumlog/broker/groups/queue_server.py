@@ -60,7 +60,7 @@ from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
@@ -75,6 +75,8 @@ _LOST: Final = "the worker ended, or lost its lease, without settling the record
 release 0.2, because a program has nothing else to tell such a dead letter from a rejected one."""
 _LOST_AT_ONCE: Final = 500
 """The records of lost consumers that one step takes back."""
+_BULK_RECORDS: Final = 100
+"""A call for more records is work that can wait."""
 _LOAD_WAIT_S: Final = 2.0
 """Less than the time after which a client repeats its call."""
 _FIRST_READ_S: Final = 0.2
@@ -170,6 +172,8 @@ class QueueServer:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
         while True:
+            if request.max_records > _BULK_RECORDS:
+                await defer(Work.READ)
             queue = await self._queue_of(request.topic, request.lease)
             is_repeated = request.sequence <= self._receipt(request.lease)
             end = self._replica.state.end
@@ -223,7 +227,9 @@ class QueueServer:
         reader = Rereader(self._topics)
         removed: list[Pending] = []
         unreadable: list[Pending] = []
-        for record in given:
+        for count, record in enumerate(given, 1):
+            if count % _BULK_RECORDS == 0:
+                await defer_if_long(Work.READ)
             source, content = record.source, record.content
             # After one failed read, no other is tried: each could take the whole timeout.
             if content is None and unreadable:
@@ -294,9 +300,8 @@ class QueueServer:
     async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
         """Store the outcomes of delivered records, and wait for the commit. Raises LeaseEnded."""
         settlements = request.settlements[:]
-        limits.check_count(
-            sum(len(settlement.offsets) for settlement in settlements), "records in one call"
-        )
+        count = sum(len(settlement.offsets) for settlement in settlements)
+        limits.check_count(count, "records in one call")
         if settlements and request.abandoned_sequence:
             raise InvalidArgument("a request must have settlements or abandoned_sequence, not both")
         if request.abandoned_sequence > limits.MAX_TOKEN:
@@ -307,6 +312,8 @@ class QueueServer:
             settlement.outcome not in pb.Settlement.Outcome.values() for settlement in settlements
         ):
             raise InvalidArgument("the outcome of a settlement needs a newer release of the server")
+        if count > _BULK_RECORDS:
+            await defer(Work.BULK_WRITE)
         queue = await self._queue_of(request.topic, request.lease)
         self._change(request.topic, partial(self._settle, queue, request))
         queue.wake()

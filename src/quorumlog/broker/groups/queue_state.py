@@ -36,7 +36,7 @@ has crashed the consumer, or may only have been held together with such a record
 one suspect at a time, so that a further crash makes a dead letter of only that suspect.
 
 All this runs in the event loop. So the methods that could meet many records count *steps*, and stop
-or yield after ``_STEPS``.
+after ``_STEPS``.
 
 :mod:`.queue_server` calls these methods, and commits the written keys before it
 answers a queue consumer. A reader for each lane fills ``Lane.fresh``. A *dead letter* is a record
@@ -97,8 +97,7 @@ _CONTENT_BYTES: Final = 200
 _SOON_MS: Final = 60_000
 """The content of a delayed record is worth keeping if the record is due within this time."""
 _STEPS: Final = 2000
-"""One call, or one step of loading, looks at no more records than this."""
-_STEPS_TO_LOAD_CHUNK: Final = 4
+"""One call looks at no more records than this."""
 _STEPS_TO_WAKE_CHUNK: Final = 8
 """Apart from its records, a chunk counts as this number of steps."""
 _READY: Final = 2000
@@ -194,7 +193,7 @@ class QueueState:
         self._deaths: list[tuple[Pending, str]] = []
 
     def add_lane(self, state: TableState, source: Source) -> Iterator[None]:
-        """Load the keys of a partition. It yields after each step, so that other tasks can run.
+        """Load the keys of a partition. It yields after each chunk, so that other tasks can run.
 
         No other method may be called until it has ended.
         """
@@ -203,16 +202,12 @@ class QueueState:
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
         prefix = f"{keys.PENDING}{source}/"
-        steps = 0
         for key, row in rows_in_pages(state, prefix):
             chunk = keys.number_of(key[len(prefix) :])
             value = row.value or b""
             if chunk is not None and key == f"{prefix}{chunk}":
                 self._load_chunk(lane, chunk, value)
-            steps += _STEPS_TO_LOAD_CHUNK + len(value) // STATE_BYTES
-            if steps >= _STEPS:
-                steps = 0
-                yield
+            yield
         # Only now is it known which record of a key is the first.
         for chunk in sorted(lane.chunks):
             for record in lane.chunks[chunk].values():
@@ -220,11 +215,6 @@ class QueueState:
                     self._hold(record)
                 elif lane.is_first(record.key_hash, record.offset):
                     self._offer(lane, record)
-            steps += len(lane.chunks[chunk])
-            if steps >= _STEPS:
-                steps = 0
-                yield
-        if steps:
             yield
 
     def _load_chunk(self, lane: Lane, chunk: int, value: bytes) -> None:

@@ -53,6 +53,10 @@ _MAX_GAP: Final = 1000
 """The most batches by which the store may be behind the log for the leader to check conditions. A
 new leader reads them before its first append."""
 
+_HELD_RECORDS: Final = 4000
+"""With more records in the leader's memory, the store follows at once. To drop many of them, or to
+visit them in a garbage collection, would pause the event loop."""
+
 _KEYS_PER_QUERY: Final = 32
 """Few, because a key can be as large as a record."""
 
@@ -150,7 +154,7 @@ class PartitionKeyIndex:
         if self._build_index and conditions is not None and self._must_wait_for_build():
             raise IndexBehind
         try:
-            return self._prepare(draft, conditions)
+            prepared = self._prepare(draft, conditions)
         except WouldBlock:
             raise LookupNeeded(partial(self._look_up, draft, conditions)) from None
         except DamagedIndex as error:
@@ -160,6 +164,9 @@ class PartitionKeyIndex:
                 raise IndexBehind from error
             # An append without conditions does not have to wait for the rebuild.
             return PreparedBatch(draft, (), ())
+        if self._appends.held_records > _HELD_RECORDS and not self._stall:
+            self.advance()
+        return prepared
 
     def _prepare(self, draft: Draft, conditions: ExpectedVersions | None) -> PreparedBatch:
         known, self._looked_up = self._looked_up, None
