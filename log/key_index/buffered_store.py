@@ -64,7 +64,8 @@ class BufferedKeyStore:
     """
 
     def __init__(self, store: KeyStore, *, writes_through: bool = False) -> None:
-        """With ``writes_through``, the memory only has what ``store`` could not take."""
+        """With ``writes_through``, the memory only has what ``store`` could not take, and each
+        write does a step of :meth:`fill_filter`, which a long build needs."""
         self._store = store
         self._writes_through = writes_through
         self._recent = _Recent()
@@ -158,6 +159,7 @@ class BufferedKeyStore:
                 # After an error, such as a full disk, the changes go into the memory below.
                 with suppress(StorageError):
                     self._flush()
+                    self._filter.fill()
                     self._filter.add({key for key, _ in changes.entries})
                     self._store.write(changes, covered)
                     return

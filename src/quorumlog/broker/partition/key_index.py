@@ -99,8 +99,8 @@ class PartitionKeyIndex:
         self.replica = replica
         self._executor = executor
         self._uploaded = UploadedRecords(replica, reader)
-        self._store = BufferedKeyStore(store, writes_through=True)
-        self._index = KeyIndex(replica.log, self._store, self._uploaded, caches=True)
+        buffered = BufferedKeyStore(store, writes_through=True)
+        self._index = KeyIndex(replica.log, buffered, self._uploaded, caches=True)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._pages = pages
         self._owner_of_pages = object()
@@ -211,7 +211,8 @@ class PartitionKeyIndex:
                     self._damage = None  # not earlier, or a read could find the store empty
                 self._note_build()
             if await self._add_uploaded():
-                await self._executor.run(partial(self._add_through, self.replica.applied_index))
+                through, parse = self.replica.applied_index, self._appends.versions_of
+                await self._executor.run(partial(self._index.advance, through, parse))
                 self._stall = ""
         except DamagedIndex as error:
             self._damage = error
@@ -221,11 +222,6 @@ class PartitionKeyIndex:
             _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
         finally:
             self._advancing = None
-
-    def _add_through(self, index: int) -> None:
-        self._index.advance(index, self._appends.versions_of)
-        # The filter in memory saves the store a query for each new key. It is filled in steps.
-        self._store.fill_filter()
 
     @property
     def lacks_uploaded(self) -> bool:

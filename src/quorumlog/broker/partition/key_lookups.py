@@ -19,7 +19,7 @@ from quorumlog.runtime.scheduler import Work
 
 T = TypeVar("T")
 
-_LOOP_RECORDS: Final = 1024
+_LOOP_RECORDS: Final = 256
 """Work on more records than these takes too long for the event loop."""
 
 
@@ -33,7 +33,8 @@ class LookupNeeded(Exception):
 
 
 class KeyLookups:
-    """Runs the calls of a leader's ``appends``, one at a time. ``records`` is the size of one."""
+    """Runs the calls of a leader's ``appends``, one at a time. ``records`` is the number of records
+    that a call has to check."""
 
     def __init__(self, replica: Replica, index: KeyIndex, appends: KeyedAppends) -> None:
         self._replica = replica

@@ -46,7 +46,7 @@ from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
 _MAX_RECORDS: Final = 1000
 _MAX_KEYS: Final = 1000
-_BULK_RECORDS: Final = 200
+_BULK_RECORDS: Final = 100
 """An append with more records is work that can wait."""
 _COMMIT_TIMEOUT_S: Final = 10.0
 

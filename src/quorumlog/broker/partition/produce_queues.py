@@ -30,7 +30,7 @@ class _Waiting(NamedTuple):
 
 
 class ProduceQueues:
-    """The queues of one node. ``waiting`` has those that are not empty, each with its task."""
+    """The queues of one node. ``waiting`` has those that are not empty. A task drains each."""
 
     def __init__(self) -> None:
         self.waiting: dict[RaftGroupId, deque[_Waiting]] = {}
