@@ -21,7 +21,7 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES, DEFAULT_PREFETCH_BYTE
 
 LIMIT_BYTES: Final = DEFAULT_PREFETCH_BYTES
 """A larger ``prefetch_bytes`` takes its place."""
-RESERVE_BYTES: Final = 16 * 1024 * 1024
+RESERVE_BYTES: Final = 8 * 1024 * 1024
 
 SLOW_PREFETCH_BYTES: Final = 4 * 1024 * 1024
 """A reader prefetches more than this only for a program that needs it within ``_AHEAD_S``."""
