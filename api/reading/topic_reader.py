@@ -30,8 +30,11 @@ from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 
-_MESSAGE_BYTES: Final = 128 * 1024
-"""Maximum size of the records of a response, unless a single one is larger. Each is one step."""
+_SLICE_BYTES: Final = 128 * 1024
+"""So much is converted in one step, unless a single record is larger."""
+
+_POSITION_BYTES: Final = 24
+"""What its partition, offset and time add to a record in a response."""
 
 _MAX_EXPANSION: Final = 4
 """Of compressed batches, about this many times the size of a read is kept. The rest is read again.
@@ -135,9 +138,8 @@ class TopicReader:
                 is_behind = offset < fetched.high_watermark
                 del fetched
                 while slices:
-                    if hold.granted_bytes:
-                        await defer(Work.READ)
-                    yield _response(slices.popleft(), partition)
+                    # Half, because a response has several copies until it is sent.
+                    yield await _next_response(slices, partition, hold.granted_bytes // 2)
             if (
                 self._wanted is not None
                 and offset > reported
@@ -207,9 +209,32 @@ async def held_slices(
 
 
 def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:
-    """Iterate over the fetched records ``[start, end)``, in slices that fit into a response."""
+    """Iterate over the fetched records ``[start, end)``, in slices for one step each."""
     for page in pages_of(bytes(fetch.without_holes(start)), start, end):
-        yield from slices_of(page, _MESSAGE_BYTES, page.next_offset)
+        yield from slices_of(page, _SLICE_BYTES, page.next_offset)
+
+
+async def _next_response(
+    slices: deque[PageSlice], partition: int, max_bytes: int
+) -> pb.ReadResponse:
+    """Take at least one slice. ``max_bytes`` is 0 near the end of the log, where nothing waits."""
+    if max_bytes:
+        await defer(Work.READ)
+    room_bytes = max_bytes - _size_of(slices[0])
+    response = _response(slices.popleft(), partition)
+    while slices and _size_of(slices[0]) <= room_bytes:
+        await defer(Work.READ)
+        room_bytes -= _size_of(slices[0])
+        try:
+            response.MergeFrom(_response(slices[0], partition))
+        except InvalidBatch:
+            break  # the next call raises it, after these records
+        slices.popleft()
+    return response
+
+
+def _size_of(records: PageSlice) -> int:
+    return len(records.body) + _POSITION_BYTES * len(records.offsets)
 
 
 def _response(records: PageSlice, partition: int) -> pb.ReadResponse:

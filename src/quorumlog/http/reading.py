@@ -9,20 +9,20 @@ positions to the stops, and :meth:`Reading.wait` moves the stops when new record
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
 from quorumlog.client.consuming.consumed import LazyRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
-from quorumlog.errors import InvalidArgument, OffsetOutOfRange
+from quorumlog.errors import InvalidArgument, InvalidBatch, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import HEAD_CODEC_AT
-from quorumlog.log.format.page_slices import slices_of
+from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import MAX_BATCH_BYTES, Start
@@ -32,6 +32,8 @@ Place = Start | BeforeEnd
 _FETCH_BYTES: Final = 256 * 1024
 _SLICE_BYTES: Final = 128 * 1024
 """So much is decoded without a pause. It can be thousands of headers."""
+_RECORDS_PER_CHECK: Final = 32
+"""To ask the scheduler before each small record would slow a replay down."""
 SCAN_S: Final = 1.0
 """A read with a filter ends after this time, even if no record has matched."""
 _HOLD_S: Final = 10.0
@@ -168,14 +170,24 @@ class Reading:
                 )
                 await call.reserve(kept_bytes + _memory_of(fetched))
                 stop = self._stops[partition]
-                for records in _decoded(fetched, stop):
-                    for record in records:
-                        await defer_if_long(Work.READ)
+                next_offset, end = fetched.next_offset, fetched.high_watermark
+                slices: Iterable[PageSlice] = _slices(fetched, stop)
+                if call.events.is_open and _memory_of(fetched) < MAX_BATCH_BYTES:
+                    slices = await _cut_now(fetched, stop)
+                del fetched
+                for part in slices:
+                    records: Iterator[ConsumedRecord] = LazyRecords.of(
+                        part.columns(), self._topic, partition
+                    )
+                    for number, record in enumerate(records):
+                        if number % _RECORDS_PER_CHECK == 0 or record.headers:
+                            await defer_if_long(Work.READ)
                         positions[partition] = record.offset + 1
                         yield record
-                positions[partition] = min(fetched.next_offset, stop)
-                is_empty = fetched.next_offset == offset
-                if is_empty and (wanted is None or fetched.high_watermark <= offset):
+                del slices  # the next fetch may wait for memory
+                positions[partition] = min(next_offset, stop)
+                is_empty = next_offset == offset
+                if is_empty and (wanted is None or end <= offset):
                     self._stops[partition] = offset  # instead of asking again and again
                 if wanted is not None and now_s() >= end_s:
                     return
@@ -228,11 +240,22 @@ class Reading:
         return await pages.wait_at(self._topic, partition, offset, wait_s, self.cursor.topic_id)
 
 
-def _decoded(fetched: FetchedPages, stop: int) -> Iterator[Iterator[ConsumedRecord]]:
-    """Iterate over the records before offset ``stop``, decoding one slice at a time."""
+def _slices(fetched: FetchedPages, stop: int) -> Iterator[PageSlice]:
+    """Iterate over the records before offset ``stop``."""
     for page in fetched.pages:
-        for records in slices_of(page, _SLICE_BYTES, stop):
-            yield LazyRecords.of(records.columns(), fetched.topic, fetched.partition)
+        yield from slices_of(page, _SLICE_BYTES, stop)
+
+
+async def _cut_now(fetched: FetchedPages, stop: int) -> Iterable[PageSlice]:
+    """As :func:`_slices`, which keeps several copies of a batch while a stream's caller is slow."""
+    slices = []
+    try:
+        for part in _slices(fetched, stop):
+            slices.append(part)
+            await defer_if_long(Work.READ)
+    except InvalidBatch:
+        return _slices(fetched, stop)  # it raises the error after the earlier records
+    return slices
 
 
 def _memory_of(fetched: FetchedPages) -> int:
