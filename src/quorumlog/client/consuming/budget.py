@@ -28,8 +28,11 @@ SLOW_PREFETCH_BYTES: Final = 4 * 1024 * 1024
 _AHEAD_S: Final = 1.0
 _RATE_S: Final = 0.25
 """The rate of the program is an average over about this time."""
-_PARALLEL_CALLS: Final = 8
-"""Allowances leave room for this many calls, which keeps the disks and the network busy."""
+_MAX_PARTS: Final = 8
+"""Readers divide the budget into at most this many allowances, because each call has a cost."""
+_IN_FLIGHT_SHARE: Final = 0.6
+"""With this much of the budget in flight, a node gets no further call. These bytes cost twice,
+because the allocator keeps gRPC's buffers after the pages have copied them."""
 _FIRST_CALLS: Final = 4
 """The calls to a node before its first response, because it may ignore their allowances."""
 
@@ -102,13 +105,15 @@ class Budget:
         self._recent_bytes += self._released_bytes
         self._released_bytes, self._measured_s = 0, now_s
         needed_bytes = min(int(self._recent_bytes * _AHEAD_S / _RATE_S), self._limit_bytes)
-        return needed_bytes // min(len(self.behind) or 1, _PARALLEL_CALLS)
+        return needed_bytes // min(len(self.behind) or 1, _MAX_PARTS)
 
     def _grant(self) -> None:
         """Give allowances to waiting readers while there is room."""
         self._is_exhausted = False
         while (chosen := self._next_waiter()) is not None:
             node, waiter = chosen
+            if node.running and self._allowed_bytes >= _IN_FLIGHT_SHARE * self._limit_bytes:
+                return
             # A node without calls may use the reserve, in case a silent one has all allowances.
             overlooked_bytes = 0 if node.running else min(self._allowed_bytes, RESERVE_BYTES // 2)
             used_bytes = self._held_bytes + self._allowed_bytes - overlooked_bytes

@@ -356,7 +356,9 @@ class PartitionReader(Generic[V]):
 
     async def _fetch(self, address: str, allowance_bytes: int) -> bool:
         """As :meth:`_consume`, for a node before release 0.6, whose stream would not end."""
-        size_bytes, wanted = min(allowance_bytes, MAX_MESSAGE_BYTES), self._options.read_filter
+        # Half, because a response is copied while it is decoded, and these can be large.
+        size_bytes = min(max(allowance_bytes // 2, self._options.max_bytes), MAX_MESSAGE_BYTES)
+        wanted = self._options.read_filter
         request = fetch_request(
             self.topic, self.partition, self._fetched_offset, size_bytes, 0, wanted
         )
