@@ -10,7 +10,7 @@ from quorumlog.errors import ConditionFailed
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
-from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.log.key_index.truncation import Truncation
@@ -103,3 +103,17 @@ def test_a_span_needs_one_query_until_its_first_record_is_deleted(by_truncation:
     index_all()
     with pytest.raises(ConditionFailed):
         leader.appends.prepare(draft, whole_key)
+
+
+def test_a_batch_without_versions_does_not_count_twice_if_the_index_gets_it_meanwhile() -> None:
+    leader, draft = Leader(), Draft.of(encode_body([RecordData(b"value", b"a")]), 1)
+    leader.log.append([draft.stamp(1, 1, 0, 0)])
+    leader.commit(1)
+
+    def overtaken(key: bytes) -> object:
+        leader.index.advance(1)
+        return KeyIndex.newest(leader.index, key)
+
+    with patch.object(leader.index, "newest", overtaken), pytest.raises(IndexBehind):
+        leader.appends.prepare(draft, {})
+    assert leader.appends.prepare(draft, {}).versions == (1,)

@@ -70,6 +70,7 @@ class KeyLookups:
             while self._replica.serving:
                 self._follow_term()
                 before = self._basis()
+                # Not as a read, or the partition would wait behind the replays of this client.
                 job = asyncio.ensure_future(self._replica.reads.in_thread(call, Work.BULK_WRITE))
                 job.add_done_callback(retrieve_error)
                 await asyncio.wait([job])
