@@ -247,8 +247,11 @@ class LogService:
         offset = await self._offset(topic, request.partition, request.start, topic_id)
         principal = self._gate.principal_of(caller)
         allowance_bytes = request.allowance_bytes or sys.maxsize
-        # Only a client that names the topic's id is known to open a stream again by itself.
-        scope = tail if request.topic_id else object()
+        # Python clients open a stream again by themselves. They name the topic's id from release
+        # 0.2 on, and their methods from 0.4 on. Other callers may be stubs.
+        is_known = request.allowance_bytes or (request.topic_id and request.methods)
+        may_be_stub = tail is None and not is_known
+        scope = tail if request.topic_id else "never ended"
         may_push = scope is None and not request.allowance_bytes
         is_pushed = is_behind = False
         while True:
@@ -257,14 +260,19 @@ class LogService:
                 size_bytes = rates.read_size(principal, topic, size_bytes)
             # Records that a quota holds back must not delay the client's other topics.
             within = (scope, topic) if rates.are_set else scope
-            if is_pushed:
-                hold = holds.pushed(self._memory, within, is_behind=is_behind)
+            separate = holds.separate(self._memory) if may_be_stub else None
+            if separate is not None:
+                hold = separate
+            elif is_pushed:
+                hold = holds.pushed(self._memory, within, ends_early=is_behind and not may_be_stub)
             else:
                 hold = holds.requested(self._memory, within)
             with hold:
                 fetch = self._fetcher(request, topic_id, offset, hold)
                 fetched = await hold.read(fetch, offset, size_bytes, wait_s, heartbeat_s)
-                if hold.is_refused and is_pushed:
+                if hold.is_refused and is_pushed and separate is None:
+                    # A heartbeat, because a client's time for retries begins at its last response.
+                    yield self._message_of(fetched, topic, offset)
                     raise holds.RequestAgain(offset)
                 message, read_bytes = self._message_of(fetched, topic, offset), len(fetched.data)
                 del fetched  # the message may wait long, and has a copy

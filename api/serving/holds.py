@@ -4,6 +4,9 @@ A client reads a response that it has *requested*: that of a unary call, the fir
 or one within an allowance. So these wait for each other only while the whole client stalls. Later
 responses of a stream are *pushed*, and one paused consumer may keep them in gRPC for ever. They
 have another owner, so that the client's other consumers continue.
+
+A generated stub may leave any response unread, and may not retry. So each of its streams is a
+*separate* owner while the node has memory to spare.
 """
 
 from collections.abc import Hashable, Iterator
@@ -19,6 +22,8 @@ _PUSH_WAIT_S: Final = 1.0
 """A pushed response waits at most this long for memory. Then its stream ends."""
 _MAX_PUSHED_BYTES: Final = POOL_BYTES + 8 * 1024 * 1024
 """With this much in use, the node pushes no records to a consumer that is behind."""
+_MAX_SEPARATE_BYTES: Final = 96 * 1024 * 1024
+"""With this much in use, no stream is separate. Otherwise one client could stop all replays."""
 
 
 class RequestAgain(Overloaded):
@@ -34,11 +39,19 @@ def requested(memory: ResponseMemory, scope: Hashable = None) -> Hold:
     return Hold(memory, (CLIENT.get(), scope))
 
 
-def pushed(memory: ResponseMemory, scope: Hashable, *, is_behind: bool) -> Hold:
-    ceiling_bytes = _MAX_PUSHED_BYTES if is_behind else MAX_BYTES
+def separate(memory: ResponseMemory) -> Hold | None:
+    """None: the stream has to share the memory of its client."""
+    if memory.used_bytes >= _MAX_SEPARATE_BYTES:
+        return None
+    # The use may rise while the stream waits for records.
+    return Hold(memory, ceiling_bytes=_MAX_SEPARATE_BYTES + POOL_BYTES)
+
+
+def pushed(memory: ResponseMemory, scope: Hashable, *, ends_early: bool) -> Hold:
+    ceiling_bytes = _MAX_PUSHED_BYTES if ends_early else MAX_BYTES
     return Hold(
         memory,
-        (CLIENT.get(), scope, is_behind),
+        (CLIENT.get(), scope, ends_early),
         ceiling_bytes=ceiling_bytes,
         patience_s=_PUSH_WAIT_S,
     )

@@ -10,6 +10,7 @@ from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, Hold
 from quorumlog.errors import Overloaded
 from quorumlog.local.sessions import Session
+from quorumlog.log.format.compression import readable_methods
 from quorumlog.net import local_calls
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -44,6 +45,8 @@ def others(memory):
 
 
 def consume_request(cluster, offset=0, **fields):
+    """By default, the request of the Python client of release 0.5."""
+    fields.setdefault("methods", readable_methods())
     fields.setdefault("topic_id", cluster.metadata.topic_id("t"))
     return pb.ConsumeRequest(topic="t", start={"offset": offset}, **fields)
 
@@ -90,11 +93,36 @@ async def test_a_paused_consumer_does_not_stop_another_one_of_its_client(cluster
         await anext(paused), await anext(paused)
         async with consume(cluster) as responses:
             assert values_of(await anext(responses)) == VALUES[:1]
+            # Without this heartbeat, the wait would count against the client's retry_timeout_s.
+            assert (await anext(responses)).next_offset == 1
             with pytest.raises(Overloaded, match="from offset 1"):
                 await anext(responses)
         assert await replay(cluster, offset=2) == VALUES[2:]
         assert await replay(cluster, allowance_bytes=1 << 30) == VALUES
         assert await replay(cluster, topic_id=0) == VALUES
+
+
+@pytest.mark.parametrize("used_bytes", [2 * POOL_BYTES, MAX_BYTES - POOL_BYTES])
+async def test_other_clients_do_not_end_the_stream_of_a_stub(cluster, others, used_bytes):
+    others.keep(used_bytes)
+    assert await replay(cluster, methods=0) == VALUES
+
+
+async def test_a_stub_may_read_its_streams_in_any_order(cluster, others):
+    async with consume(cluster, methods=0) as unread, asyncio.timeout(1):
+        await anext(unread)
+        assert await replay(cluster, methods=0) == VALUES
+
+
+async def test_the_streams_of_one_stalled_stub_do_not_take_the_whole_budget(cluster, others):
+    others.keep(MAX_BYTES - 4 * RESPONSE_BYTES)
+    request = consume_request(cluster, topic_id=0)
+    async with asyncio.TaskGroup() as group, asyncio.timeout(1):
+        tasks = [group.create_task(stall(cluster, 1, LOG + "Consume", request)) for _ in range(8)]
+        await asyncio.sleep(0.5)
+        assert await replay(cluster, topic_id=0) == VALUES
+        for task in tasks:
+            task.cancel()
 
 
 async def test_a_full_budget_delays_only_replays_and_they_get_heartbeats(cluster, others):
