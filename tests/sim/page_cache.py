@@ -8,12 +8,6 @@ from sim.executor import IN_THREAD
 from sim.history import Violation
 from sim.process import PROCESS
 
-_EXEMPT = (
-    # Key indexes and tables.
-    "quorumlog.broker.partition.key",
-    "quorumlog.tables.",
-)
-
 
 class PageCache:
     """Lacks the data of a read with the probability ``miss_chance``."""
@@ -33,7 +27,7 @@ class PageCache:
         if process is None or process.name != self._node_id or IN_THREAD.get():
             return
         caller = _caller_in_product()
-        if caller is not None and not caller.startswith(_EXEMPT):
+        if caller is not None:
             # Not raised, because the product could handle it.
             error = Violation(f"{caller} reads {path} in the event loop, and may block")
             self._loop.call_exception_handler({"message": "a blocking read", "exception": error})
