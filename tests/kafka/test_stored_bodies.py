@@ -231,13 +231,15 @@ async def test_a_partition_without_room_refuses_a_batch_before_it_is_compressed(
     async with leading(**config) as (brokers, _):
         monkeypatch.setattr(brokers.broker.led("t", 0).replica, "_config", replication)
         draft = native(is_compressed=True)
+        # With unknown keys, the next batch would wait for a lookup, and take no room yet.
+        await brokers.broker.produce("t", 0, draft)
         first = brokers.broker.produce("t", 0, draft)
         with monkeypatch.context() as patch:
             patch.setattr(codecs, "_from_frame", lambda *_: pytest.fail("it was decompressed"))
             with pytest.raises(Overloaded):
                 brokers.broker.produce_for_kafka("t", 0, draft)
         await first
-        assert (await brokers.broker.produce("t", 0, draft)).base_offset == len(RECORDS)
+        assert (await brokers.broker.produce("t", 0, draft)).base_offset == 2 * len(RECORDS)
 
 
 @simulated
