@@ -260,6 +260,32 @@ async def test_batches_keep_their_order_behind_a_lookup_up_to_a_limit(monkeypatc
         assert versions == [(EVENTS,), (), (EVENTS,), (EVENTS + 1,)]
 
 
+@simulated
+async def test_an_append_does_not_wait_for_all_lookups_of_a_bulk_producer():
+    async with cold_stream() as cluster:
+        let_steps_take(0)
+        bulk = Draft.of(encode_body([RecordData(b"", b"other")] * 300), 300)
+        outcomes = [await cluster.held(cluster.broker.produce("t", 0, bulk)) for _ in range(4)]
+        append = await cluster.held(cluster.append(EVENTS - 1))
+        cluster.disk_answers.set()
+        await asyncio.gather(*outcomes)
+        assert (await append).base_offset == 2 * EVENTS + 300
+
+
+@simulated
+async def test_a_change_of_the_leader_does_not_hide_the_cancellation_of_a_retry():
+    async with cold_stream() as cluster:
+        cluster.disk_answers.set()
+        await cluster.append(EVENTS - 1, record_id=b"new")
+        cluster.disk_answers.clear()
+        cluster.evict_records()
+        retry = await cluster.held(cluster.append(EVENTS - 1, record_id=b"new"))
+        await cluster.lead("t", "b")
+        retry.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await retry
+
+
 async def from_kafka(broker):
     return await (await Appender(broker).append("t", 0, event(), lambda: True))
 

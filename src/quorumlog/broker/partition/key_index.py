@@ -397,16 +397,21 @@ class PartitionKeyIndex:
         leader. Raises as the reads of ``UploadedRecords``."""
         replica = self.replica
         term = replica.core.term
-        try:
-            return await replica.read(partial(replica.log.batch_at, offset))
-        except OffsetOutOfRange:
-            if offset >= replica.log.start_offset:
-                raise
-        finally:
+
+        def check_leads() -> None:
             # Another leader may have replaced the batch, so neither a result nor an error counts.
             if replica.core.term != term or not replica.serving:
                 raise NotLeader("the leader changed before the append")
-        return await self._uploaded.batch_at(offset)
+
+        try:
+            batch = await replica.read(partial(replica.log.batch_at, offset))
+        except Exception as error:
+            check_leads()
+            if not isinstance(error, OffsetOutOfRange) or offset >= replica.log.start_offset:
+                raise
+            return await self._uploaded.batch_at(offset)
+        check_leads()
+        return batch
 
     async def keys(
         self, prefix: bytes, after: bytes | None, limit: int

@@ -46,6 +46,7 @@ class KeyLookups:
         """Calls that need no thread wait for this instead of the lock. They then continue in the
         same iteration of the loop, and share a flush."""
         self._returned.set()
+        self._waiting = 0
 
     def at_once(self, call: Callable[[], T], records: int = 0) -> T:
         """Return the result of ``call``, or raise WouldBlock."""
@@ -87,8 +88,16 @@ class KeyLookups:
 
     async def until_returned(self) -> None:
         """Return when no thread is checking an append."""
-        while not self._returned.is_set():
-            await self._returned.wait()
+        if self._waiting and self._returned.is_set():
+            # The calls that were just woken come first. A task with many batches would otherwise
+            # begin each lookup before they run.
+            await asyncio.sleep(0)
+        self._waiting += 1
+        try:
+            while not self._returned.is_set():
+                await self._returned.wait()
+        finally:
+            self._waiting -= 1
 
     def _take_back(self) -> None:
         self._returned.set()
