@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog.errors import Corrupt, NotLeader, Unavailable
-from quorumlog.log.format.batch import gap_batch
+from quorumlog.log.format.batch import Draft, gap_batch
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.rows import committed_batches
 from support.steps import let_steps_take
@@ -99,6 +99,22 @@ async def test_a_large_batch_is_decoded_in_steps_and_applied_at_once():
         seen.append(replica.state.end)
     assert set(seen) == {0, 200}
     assert len(seen) > 5
+
+
+@simulated
+async def test_a_local_read_at_a_follower_does_not_wait_for_later_writes():
+    log, _ = await log_with(put("a", b"1"))
+    later, _ = await log_with(put("a", b"1"), *[put("b")] * 30)
+    log.term = 0
+
+    async def overtaken(offset, max_bytes, work):
+        await asyncio.sleep(0.1)
+        log.append(Draft.of(later.batches[log.end].body, 1))
+        return await ListLog.read(log, offset, max_bytes, work)
+
+    log.read = overtaken
+    response = await server_of(log).get(pb.GetRequest(keys=["a"], local=True))
+    assert response.entries[0].value == b"1"
 
 
 def test_a_replaced_batch_after_the_committed_ones_is_no_corruption():

@@ -181,17 +181,20 @@ class TableReplica:
         self.state.end = end
 
     async def catch_up(self) -> None:
-        """Return when the state has all that this replica knows to be committed.
+        """Return when the state has all that this replica knows to be committed now.
 
         Raises:
             Unavailable: that takes some more seconds.
         """
         if self.notice_leader():
             return
+        end = self.log.end
         try:
             async with asyncio.timeout(_LOAD_TIMEOUT_S):
                 while not await self.advance():
-                    pass
+                    # The log of a follower may grow during each read.
+                    if not self.log.term and self.state.end >= end and self.is_whole:
+                        return
         except TimeoutError:
             raise Unavailable(
                 f"table {self._name!r} is being loaded: {self.state.end} of {self.log.end} "
