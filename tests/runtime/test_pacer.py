@@ -6,7 +6,7 @@ import pytest
 
 from quorumlog.eventstore import NewEvent
 from quorumlog.runtime.complete_reads import complete_items
-from quorumlog.runtime.pacer import INTERVAL_S, MAX_UNCHECKED
+from quorumlog.runtime.pacer import INTERVAL_S, MAX_UNCHECKED, Pacer
 from support.coordinators import on_nodes
 from support.virtual_time import block, simulated
 
@@ -79,3 +79,19 @@ async def test_a_quick_loop_pauses_only_soon_after_it_has_become_slow():
         if number == 1000:
             block(2 * INTERVAL_S)
     assert 1000 <= paused_after[0] <= 1000 + MAX_UNCHECKED
+
+
+@simulated
+async def test_the_workers_of_a_queue_share_one_interval():
+    pacer, loop = Pacer(), asyncio.get_running_loop()
+
+    async def work():
+        for _ in range(200):
+            await pacer.pace()
+            block(INTERVAL_S / 50)
+
+    workers = asyncio.gather(*[work() for _ in range(20)])
+    while not workers.done():
+        before_s = loop.time()
+        await asyncio.sleep(0)
+        assert loop.time() - before_s < 2 * INTERVAL_S

@@ -47,12 +47,13 @@ class Pacer:
         now_s = loop.time()
         is_quick = now_s - self._checked_s < _QUICK_S
         self.unchecked = self._stride = min(2 * self._stride + 1, MAX_UNCHECKED) if is_quick else 0
-        if now_s >= self._due_s:
+        if now_s >= (due_s := self._due_s):
             try:
                 await asyncio.sleep(0)
             finally:
                 # Also after a cancellation, or calls with a timeout of 0 would never get an item.
-                self._due_s = inf
+                if self._due_s == due_s:  # otherwise another task has begun the next interval
+                    self._due_s = inf
             now_s = loop.time()
         self._checked_s = now_s
         self._due_s = min(self._due_s, now_s + INTERVAL_S)
