@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from quorumlog.client.consuming import budget
-from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, PartitionReader
 from quorumlog.errors import OutcomeUnknown
 from support.coordinators import on_nodes
 from support.hooked_cluster import HookedCluster, client_of, fill
@@ -193,3 +193,62 @@ async def test_a_silent_node_does_not_stop_the_others_and_reaches_the_timeout(he
         assert topics.count("quick") == 2 * DEPTH
         with pytest.raises(OutcomeUnknown):
             await consumer.getmany(45)
+
+
+@simulated
+async def test_paused_partitions_are_not_fetched_again_and_again():
+    cluster = HookedCluster(nodes=1)
+    partitions = cluster.add_topic("t", COUNT)
+    backlog(partitions)
+    backlog(partitions[-1:], 30)
+    async with client_of(cluster) as client, client.consumer("t", **SIZES) as consumer:
+        consumer.pause()
+        consumer.resume(COUNT - 1)
+        readers = set()
+        for offset in range(30):
+            async with asyncio.timeout(5):
+                assert (await anext(consumer)).offset == offset
+            await asyncio.sleep(0.2)
+            readers.update(consumer._readers.values())
+    assert len(readers) < 2 * COUNT
+
+
+@simulated
+async def test_a_silent_node_with_the_whole_budget_does_not_stop_a_fast_program():
+    shared = budget.Budget(len(VALUE), LIMIT, lambda: None)
+    silent, other = budget.Account(shared), budget.Account(shared)
+    silent.hold(LIMIT)
+    silent.release(LIMIT)
+    async with silent.allowance("node1", is_retry=False) as size_bytes:
+        assert size_bytes == LIMIT
+        async with asyncio.timeout(1), other.allowance("node2", is_retry=False) as size_bytes:
+            assert size_bytes <= RESERVE
+
+
+@simulated
+async def test_a_paused_reader_can_find_its_end_once_its_last_pages_are_released():
+    account = budget.Account(budget.Budget(len(VALUE), LIMIT, lambda: None))
+    account.hold(LIMIT // 3)
+    account.set_paused(True)
+    asyncio.get_running_loop().call_soon(account.release, LIMIT // 3)
+    async with asyncio.timeout(1), account.allowance("node1", is_retry=False) as size_bytes:
+        assert size_bytes
+
+
+@simulated
+async def test_topics_do_not_wait_for_a_silent_leader_one_after_the_other():
+    cluster, topics = HookedCluster(), [f"t{number}" for number in range(COUNT)]
+    partitions = [cluster.add_topic(topic)[0] for topic in topics]
+    for partition in partitions:
+        cluster.elect(partition, "node2:7400")
+    backlog(partitions)
+    async with (
+        client_of(cluster) as client,
+        client.multi_topic_consumer(topics, follow=False, **SIZES) as consumer,
+    ):
+        await asyncio.sleep(1)
+        for partition in partitions:
+            cluster.elect(partition, "node1:7400")
+        cluster.nodes["node2:7400"].hung = True
+        async with asyncio.timeout(1.5 * SILENCE_LIMIT_S):
+            assert len([each async for each in consumer]) == COUNT * DEPTH

@@ -48,11 +48,12 @@ class NodeCalls:
 
     Attributes:
         has_allowance: whether the node observes allowances. None before its first response.
+        unanswered: the number of calls that have failed without an answer.
     """
 
     def __init__(self) -> None:
         self.has_allowance: bool | None = None
-        self.running = 0
+        self.running = self.unanswered = 0
         self.waiting: deque[_Waiter] = deque()
 
     def begin(self, waiter: _Waiter, allowance_bytes: int) -> None:
@@ -120,7 +121,9 @@ class Budget:
             free_bytes = self._limit_bytes - used_bytes
             wanted_bytes = waiter.account._wanted_bytes()
             # Each call has a cost, so a reader does not take every byte as it becomes free.
-            if free_bytes < max(self._response_bytes, wanted_bytes // 2):
+            # But without pages to finish, more room would depend on other nodes.
+            expects_room = node.running or self._held_bytes > self._paused_bytes
+            if free_bytes < max(self._response_bytes, wanted_bytes // 2 if expects_room else 0):
                 self._is_exhausted = True
                 if self.has_surplus:
                     self._on_surplus()
@@ -225,7 +228,7 @@ class Account:
         budget = self._budget
         self._add(held_bytes=-size_bytes)
         budget._released_bytes += size_bytes
-        if budget._is_exhausted:
+        if budget._is_exhausted or self.is_paused:
             budget._grant()
 
     def set_paused(self, is_paused: bool) -> None:

@@ -289,10 +289,11 @@ class PartitionReader(Generic[V]):
             raise error
 
     async def _stream_from(self, address: str) -> None:
-        """Read from one node, until the reader has ended or knows of another leader.
+        """Read from one node, until the reader has ended or has to look up its leader again.
 
         A reader that has caught up moves to the node's ``Tail`` stream, which all such readers of
-        the client share. One of many readers begins there, unless it was reading a backlog.
+        the client share. One of many readers begins there, unless it was reading a backlog or is
+        paused. A paused one would fill the budget again, right after its pages were dropped.
         """
         if not self._options.follow:
             if await self._catch_up(address):
@@ -300,22 +301,22 @@ class PartitionReader(Generic[V]):
             return
         with self._services.tails.reading_from(address) as is_one_of_many:
             is_behind = self._has_read and self._fetched_offset < self.high_watermark
-            if is_one_of_many and not is_behind:
+            if is_one_of_many and not (is_behind or self.account.is_paused):
                 await self._read_shared_stream(address)
             while await self._catch_up(address):
                 if not (self._has_tail and await self._read_shared_stream(address)):
                     await self._read_own_stream(address)
 
     async def _catch_up(self, address: str) -> bool:
-        """Read up to the end of the log. False: the reader has ended, or the leader has changed."""
+        """Read up to the end of the log. False: the reader has ended, or its leader is in doubt."""
         ready_leader = partial(
             self._services.routes.ready_leader, self.topic, self.partition, self._topic_id
         )
-        leader = ready_leader()
+        leader, node = ready_leader(), self._budget.nodes[address]
         self._budget.behind.add(self.account)
         try:
             while not self.ended:
-                asked_s = self._clock.time()
+                asked_s, unanswered = self._clock.time(), node.unanswered
                 while not self.account.wants_more:
                     self._space_freed = asyncio.get_running_loop().create_future()
                     await self._space_freed
@@ -324,12 +325,20 @@ class PartitionReader(Generic[V]):
                     self._progress_s += self._clock.time() - asked_s
                     if ready_leader() not in (None, leader, address):
                         return False
-                    is_older = self._budget.nodes[address].has_allowance is False
+                    if node.unanswered > unanswered and not self._has_failed:
+                        # Otherwise the queued topics would time out one after the other.
+                        silence = self._silence_of(address)
+                        self._services.routes.failed(self.topic, self.partition, address, silence)
+                        return False
+                    is_older = node.has_allowance is False
                     # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
                     read = self._fetch if is_older and not self._has_failed else self._consume
                     if await read(address, size_bytes):
                         return not self.ended
             return False
+        except OutcomeUnknown:
+            node.unanswered += 1
+            raise
         finally:
             self._budget.behind.discard(self.account)
 
