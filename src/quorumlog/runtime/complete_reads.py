@@ -11,7 +11,6 @@ from types import AsyncGeneratorType
 from typing import Any, TypeVar, cast
 
 from quorumlog.errors import Closed
-from quorumlog.runtime.pacer import Pacer
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -90,6 +89,8 @@ class _AsyncRead(AsyncGenerator[Any, None]):
     """The same for an asynchronous generator. It also lets other tasks run during a long page."""
 
     def __init__(self, source: Any, watch: Callable[[_End, Any], Any]) -> None:
+        from quorumlog.runtime.pacer import Pacer  # synchronous programs do not load asyncio
+
         self._end = _End()
         self._pacer = Pacer()
         self._source: AsyncGenerator[Any, None] = source

@@ -32,11 +32,11 @@ def offset_calls(monkeypatch):
 def test_the_members_find_each_position_once_and_share_the_decoding_of_each_batch(
     offset_calls, monkeypatch
 ):
-    decoded, decode_rows = Counter(), events.decode_rows
+    decoded, decode_in_steps = Counter(), events.decode_in_steps
 
-    def counted(batch, start):
+    def counted(batch, start, work):
         decoded[batch.header.base_offset] += 1
-        return decode_rows(batch, start)
+        return decode_in_steps(batch, start, work)
 
     @on_nodes(1)
     async def test(cluster, client):
@@ -49,7 +49,7 @@ def test_the_members_find_each_position_once_and_share_the_decoding_of_each_batc
             assert set(decoded.values()) == {1}
             assert not await client.table("quorumlog-group.g").list(keys.STARTING)
 
-    monkeypatch.setattr(events, "decode_rows", counted)
+    monkeypatch.setattr(events, "decode_in_steps", counted)
     test()
 
 

@@ -87,6 +87,8 @@ def test_rules_and_dashboard_name_only_metrics_labels_and_reasons_that_exist():
     for family in CATALOG:
         for suffix in ("_bucket", "_count") if family.kind == "histogram" else ("",):
             labels[family.name + suffix] = {*family.labels, "job", "instance"}
+        if family.kind == "histogram":
+            labels[family.name + "_bucket"].add("le")
     for name, matchers in re.findall(SELECTOR, "\n".join([RULES.read_text(), *QUERIES])):
         assert set(re.findall(r'(\w+)[=!]~?"', matchers)) <= labels[name], name
     (reasons,) = re.findall(r'reason=~"(.*?)"', RULES.read_text())
