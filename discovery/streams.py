@@ -13,7 +13,7 @@ from quorumlog.discovery.wire.envelope import Envelope, EnvelopeDecoder
 from quorumlog.discovery.wire.messages import Ack, Address, Ping, PushPull, RemoteError
 from quorumlog.discovery.wire.messages import StreamMessage as Message
 from quorumlog.errors import ProtocolError
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import Work, defer
 
 _CHUNK_BYTES: Final = 64 * 1024
 _CLOSE_TIMEOUT_S: Final = 1.0
@@ -84,7 +84,7 @@ async def read_message(
                     break
                 if message is not None:
                     return message
-                await defer_if_long(Work.MAINTENANCE)
+                await defer(Work.MAINTENANCE)
 
 
 async def write_message(writer: asyncio.StreamWriter, data: bytes) -> None:

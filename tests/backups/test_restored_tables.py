@@ -59,6 +59,7 @@ async def test_a_table_that_no_backup_contains_has_higher_tokens(tmp_path):
     async with client_of(tmp_path / "old") as client:
         await numbers_of(client, "missing")
         await client.create_topic("saved")
+        await client.append_at("saved", 0, 0, [b"so that its replica exists"])
         back_up_node(tmp_path / "old", tmp_path / "backup")
         await client.create_topic("events", partitions=3)
         last = {name: await numbers_of(client, name) for name in ("missing", "later")}

@@ -16,6 +16,7 @@ from quorumlog.errors import (
     StaleFencingToken,
     WrongExpectedOffset,
 )
+from quorumlog.log.key_index import entry_cache
 from quorumlog.log.key_index.store import DamagedIndex, MemoryKeyStore
 from quorumlog.log.key_index.versions import RECORD_ID
 from sim.process import Process
@@ -175,6 +176,7 @@ def test_a_read_rebuilds_a_damaged_index(monkeypatch: pytest.MonkeyPatch) -> Non
         assert [each.value async for each in client.read_key(TOPIC, b"first")] == [b"first"]
         assert MemoryKeyStore.entries is not damaged
 
+    monkeypatch.setattr(entry_cache, "MAX_BYTES", 0)  # so that the read reaches the store
     run(test)
 
 

@@ -23,6 +23,7 @@ from quorumlog.discovery.wire.stream import MAX_STREAM_BYTES, STEP_BYTES
 from quorumlog.errors import ProtocolError
 from support.go_messages import compressed
 from support.lzw import compress
+from support.steps import let_steps_take
 
 RECORDS = tuple(
     MemberRecord(Alive(f"m{i}", 1, ("10.0.0.1", 7946), bytes([i % 250]) * 500), Status.ALIVE)
@@ -67,6 +68,7 @@ async def test_event_loop_runs_between_decoding_steps(packed: bool, encrypted: b
     data = compressed(plain) if packed else plain
     if encrypted:
         data = encrypting().wrap_message(data, dialled=True)
+    let_steps_take(1)
     turns = Turns()
     envelope = encrypting() if encrypted else Envelope()
     assert await read(data, envelope, asyncio.Lock()) == STATE
@@ -78,6 +80,7 @@ async def test_invalid_stream_is_decoded_in_steps() -> None:
     junk = b"\x09" + msgpack.packb(
         {"Algo": 0, "Buf": compress(random.Random(1).randbytes(200_000))[:-3]}, use_bin_type=False
     )
+    let_steps_take(1)
     turns = Turns()
     with pytest.raises(ProtocolError):
         await read(junk, Envelope(), asyncio.Lock())

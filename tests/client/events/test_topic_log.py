@@ -8,6 +8,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.events import topic_log
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
+from quorumlog.runtime import pacer
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
@@ -118,6 +119,8 @@ async def test_a_read_that_is_closed_stops_its_read_ahead(monkeypatch) -> None:
 
 @simulated
 async def test_a_read_ahead_that_fails_or_is_cancelled_loses_no_event(monkeypatch) -> None:
+    # The timeouts of 0 have to cancel reads, and not the pauses before them.
+    monkeypatch.setattr(pacer, "INTERVAL_S", 3600)
     cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:
         store = await store_with_history(client, monkeypatch)

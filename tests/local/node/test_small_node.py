@@ -19,6 +19,7 @@ from quorumlog.node.core import Executors, Resources
 from quorumlog.replication.quiescence.quiescer import Quiescer
 from sim.clock import SimClock
 from sim.disk import SimDisk
+from support.steps import let_steps_take
 from support.virtual_time import simulated
 
 MIB = 1024 * 1024
@@ -119,6 +120,7 @@ async def test_the_timer_of_heartbeats_fires_only_once_after_a_write(monkeypatch
 
 @simulated
 async def test_the_partitions_of_an_idle_queue_cost_nothing():
+    let_steps_take(0)
     counts = []
     for partitions in (1, 10):
         async with node_and_client() as (_, client):
