@@ -51,9 +51,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import MAX_POSITIONS, Limits
 from quorumlog.broker.quotas.rates import Rates
-from quorumlog.broker.response_memory import (
-    Hold,
-)
+from quorumlog.broker.response_memory import Hold
 from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
@@ -73,6 +71,7 @@ from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import MAX_GROUPED_APPENDS, MAX_LISTED_PARTITIONS, MAX_VERSION, PAGE_BYTES
 
@@ -89,6 +88,9 @@ _REFUSALS: Final = (
 """Errors that concern only one of the appends in an ``AppendKeyedGroup``."""
 
 _SERVICE: Final = "/quorumlog.v1.Log/"
+
+_URGENT_PARTITIONS: Final = 32
+"""A request for the offsets or checkpoints of more partitions is work that can wait."""
 
 _RECREATION_CHECKS: Final = 20
 _RECREATION_CHECK_S: Final = 0.1
@@ -620,13 +622,15 @@ async def _for_each_partition(
 
     async def add(partition: int) -> None:
         nonlocal size_bytes
+        if len(others) > _URGENT_PARTITIONS:
+            await defer(Work.REQUEST)
         with suppress(QuorumlogError):
             response = await respond(partition)
             size_bytes += response.ByteSize()
             if size_bytes <= PAGE_BYTES:
                 more[partition] = response
 
-    # All at once, so that their read barriers share the messages to the other nodes.
+    # Concurrently, so that the read barriers of a step share the messages to the other nodes.
     first = asyncio.ensure_future(respond(request.partition))
     for outcome in await asyncio.gather(first, *map(add, others), return_exceptions=True):
         if isinstance(outcome, BaseException):

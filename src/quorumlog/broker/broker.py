@@ -716,7 +716,7 @@ class Broker:
             self._raise_damaged(replica, error)
         if fetch is None:
             # With the id, because the name may be another topic's by now.
-            again = partial(self.fetch, methods=methods, isolation=isolation)
+            again = partial(self.fetch, methods=methods, isolation=isolation, hold=hold)
             return await again(
                 topic, partition, offset, max_bytes, 0, allow_follower, topic_id, wanted
             )
