@@ -35,6 +35,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import Logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index
+from sim.executor import ExecutorSpeed
 from sim.faults import QUIET_LINK
 from sim.mutant import Edit, Mutant
 from sim.mutants_of_compaction import COMPACTION_MUTANTS
@@ -273,6 +274,16 @@ def _condition_ignored(append_at: Any) -> Any:
     return mutant
 
 
+def _with_early_retries(drawn: Swarm) -> Swarm:
+    """Commits take so long that a producer has a new connection before its batch is committed."""
+    return replace(
+        _with_lost_answers(drawn),
+        executor=ExecutorSpeed(shortest_s=0.02, longest_s=0.1),
+        loop_flush_s=0.0,
+        records_per_producer=100,
+    )
+
+
 def _with_lost_answers(drawn: Swarm) -> Swarm:
     """Break many connections while three clients check linearizability, with little else."""
     return replace(
@@ -431,7 +442,14 @@ MUTANTS: Final = (
     Mutant("leader serves before its no-op", Replica, "serving", _serves_before_noop, 100),
     Mutant("no limit of data in flight", Leadership, "_collect_for", _no_inflight_limit, 100),
     Mutant("no deduplication", PendingProducers, "check", _no_deduplication, 30),
-    Mutant("pending batches not deduplicated", PendingProducers, "check", _pending_not_checked, 60),
+    Mutant(
+        "pending batches not deduplicated",
+        PendingProducers,
+        "check",
+        _pending_not_checked,
+        20,
+        _with_early_retries,
+    ),
     Mutant("condition ignored", Broker, "append_at", _condition_ignored, 30),
     Mutant(
         "condition checked before retries",

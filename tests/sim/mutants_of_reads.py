@@ -10,7 +10,16 @@ from sim.swarm import Swarm
 
 
 def _cold(drawn: Swarm) -> Swarm:
-    return replace(drawn, cache_misses=1.0, tail_cache_bytes=0, records_per_producer=100)
+    return replace(
+        drawn,
+        cache_misses=1.0,
+        tail_cache_bytes=0,
+        records_per_producer=100,
+        segment_bytes=1024,
+        trims=False,
+        retention_records=-1,
+        retention_ms=-1,
+    )
 
 
 READ_MUTANTS: Final = (
@@ -22,8 +31,8 @@ READ_MUTANTS: Final = (
         Broker,
         "_replay",
         Edit(
-            "fetched.next_offset,",
-            "fetched.next_offset if fetched.next_offset < end else stable_offset_of(replica),",
+            "fetched.next_offset, start, end, False, fetched.is_plain",
+            "stable_offset_of(replica), start, stable_offset_of(replica)",
         ),
         10,
         _cold,
