@@ -160,7 +160,7 @@ exec "$3" "$4" "$1"
 
 @pytest.mark.slow
 def test_a_changed_address_of_a_host_name_is_found_immediately(tmp_path: Path) -> None:
-    """Even if the name did not exist for a while."""
+    """Even if the name did not exist for a while, or another node has its old address."""
     hosts, nameservers = tmp_path / "hosts", tmp_path / "resolv.conf"
     hosts.touch()
     nameservers.write_text("nameserver 127.0.0.1\n")  # no node responds

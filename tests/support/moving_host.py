@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 
-from quorumlog.net.channels import CLIENT_OPTIONS, NodeChannel
+from quorumlog.net.channels import CLIENT_OPTIONS, RESOLVE_AGAIN_S, NodeChannel
 
 _PORT = 7400
 _ABSENT_S = 6.0
@@ -35,7 +35,9 @@ async def serve(host: str) -> grpc.aio.Server:
     return server
 
 
-async def move(set_hosts: Callable[[str], object], absent_s: float) -> float:
+async def move(
+    set_hosts: Callable[[str], object], absent_s: float, *, is_reused: bool = False
+) -> float:
     """Return the seconds between the change of the address and the first response from there."""
     set_hosts("127.0.0.1 node.test\n")
     server = await serve("127.0.0.1")
@@ -56,7 +58,11 @@ async def move(set_hosts: Callable[[str], object], absent_s: float) -> float:
         gone_s = time.monotonic()
         while time.monotonic() < gone_s + absent_s:
             await ask()
-    server = await serve("127.0.0.2")
+    servers = [await serve("127.0.0.2")]
+    if is_reused:
+        # Another pod gets the old address while the channel has no calls.
+        servers.append(await serve("127.0.0.1"))
+        await asyncio.sleep(RESOLVE_AGAIN_S)
     set_hosts("127.0.0.2 node.test\n")
     moved_s = time.monotonic()
     async with asyncio.timeout(_LIMIT_S):
@@ -64,13 +70,15 @@ async def move(set_hosts: Callable[[str], object], absent_s: float) -> float:
             pass
     took_s = time.monotonic() - moved_s
     await channel.close()
-    await server.stop(0)
+    for server in servers:
+        await server.stop(0)
     return took_s
 
 
 async def main() -> None:
     set_hosts = Path(sys.argv[1]).write_text
     print(await move(set_hosts, 0.0), await move(set_hosts, _ABSENT_S))
+    print(await move(set_hosts, 0.0, is_reused=True))
 
 
 if __name__ == "__main__":

@@ -361,7 +361,10 @@ class NodeChannel:
     def _has_old_address(self) -> bool:
         if not self._is_name or time.monotonic() < self._opened_s + RESOLVE_AGAIN_S:
             return False
-        return bool(self._channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE)
+        # An idle channel has lost its connection. It would connect to the old address, and stay
+        # there if that is another node's by now.
+        states = grpc.ChannelConnectivity
+        return self._channel.get_state() in (states.TRANSIENT_FAILURE, states.IDLE)
 
     async def close(self) -> None:
         """Cancel running calls and close the connection. Can be called again."""
