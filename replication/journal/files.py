@@ -435,15 +435,27 @@ class JournalFiles:
         )
         marker = ResyncMarker(self._clock.wall_ms(), 0, f"{_LOST}: {error.damage}")
         for group in groups_in(disk, paths.groups):
-            directory = self._directory_of(group)
-            if group != METADATA_GROUP and self._has_segments(directory):
-                write_marker(disk, directory, marker)
+            if self._may_have_entries(group):
+                write_marker(disk, self._directory_of(group), marker)
         if disk.exists(paths.journal):
             if disk.exists(paths.damaged):
                 disk.remove_directory(paths.damaged)
             disk.rename(paths.journal, paths.damaged)
             disk.sync_directory(parent_of(paths.journal))
         self._remove_anchor()
+
+    def _may_have_entries(self, group: RaftGroupId) -> bool:
+        """Whether the replica of ``group`` can have acknowledged a batch through the journal."""
+        directory = self._directory_of(group)
+        if group == METADATA_GROUP or not self._has_segments(directory):
+            return False
+        # Before its first batch, a replica is listed and saves a term. One that has done neither
+        # is new, and could not recover: it has no term in which to continue.
+        return (
+            self._disk.exists(f"{directory}/{HARD_STATE_NAME}")
+            or self._listed.term_bound(group) is not None
+            or self._listed.may_have_lost(group)
+        )
 
     def _make_void(self, group: RaftGroupId) -> None:
         """Record durably that the entries of ``group`` so far belong to an earlier log."""

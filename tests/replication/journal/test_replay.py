@@ -19,6 +19,7 @@ from quorumlog.errors import (
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.journal.entries import continuation, stranded
+from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.journal.config import JournalConfig
@@ -365,6 +366,17 @@ async def test_a_running_leader_completes_a_follower_that_lost_acknowledged_batc
 
 
 @pytest.mark.long
+@simulated
+async def test_a_replica_that_has_never_voted_loses_nothing_with_the_journal():
+    node = Node(groups=2)
+    await node.start()
+    await lose_journal(node, "missing")
+    # The crash came after the first segment of a new replica, and before its first term.
+    Log.open(node.disk, f"{PATHS.groups}/3", LogConfig(), FixedClock()).abandon()
+    await node.start(groups=[3])
+    assert node.replica(3).serving
+
+
 def test_a_crash_while_the_loss_is_recorded_does_not_hide_it():
     async def crash_at(change: int) -> bool:
         node = Node(groups=2, disk=RecordingDisk(change))
