@@ -62,11 +62,13 @@ class Preloader:
             return self._is_loaded(sender, message, partial(_load_for_request, log, message))
         if not isinstance(message, AppendResponse) or message.success or message.term != core.term:
             return True
-        progress = None if core.leadership is None else core.leadership.progress_of(sender)
+        if core.leadership is None:
+            return True
+        progress = core.leadership.progress_of(sender)
         if progress is None or progress.is_refusal_stale(message.rejected_index):
             return True
         # The leader must not step down because its own disk is slow.
-        progress.last_contact_at = now
+        core.leadership.note_contact(sender, now)
         load = partial(_load_for_refusal, log, message, progress.match_index)
         return self._is_loaded(sender, message, load)
 

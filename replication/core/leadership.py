@@ -186,6 +186,10 @@ class Leadership:
         if self._commit_notice is None and self.peers:
             self._commit_notice = now + self._config.commit_notice_s, commit_index
 
+    def note_contact(self, peer: NodeId, now: float) -> None:
+        """``peer`` has sent a response of this term, which will be handled later or never."""
+        self.peers[peer].last_contact_at = now
+
     def handle_response(self, peer: NodeId, response: AppendResponse, now: float) -> None:
         """Handle a response of this term. Responses of removed nodes are ignored.
 
