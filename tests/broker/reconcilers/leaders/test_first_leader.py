@@ -74,11 +74,12 @@ def test_many_new_partitions_get_leaders_while_a_node_is_down(
     MovingCluster(3).run(scenario)
 
 
-def test_new_partitions_save_their_first_votes_one_after_the_other(
+def test_new_partitions_save_their_first_votes_a_few_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (first_elections, local_replicas):
         monkeypatch.setattr(module, "ROUND_SIZE", 6)
+    monkeypatch.setattr(first_elections, "_CAMPAIGNS_AT_ONCE", 3)
 
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
@@ -90,6 +91,6 @@ def test_new_partitions_save_their_first_votes_one_after_the_other(
             opened = [replicas[group] for group in groups if group in replicas]
             most = max(most, sum(each.persister.is_saving for each in opened))
             await asyncio.sleep(0.0002)
-        assert most == 1
+        assert most == 3
 
     MovingCluster(3).run(scenario)

@@ -27,9 +27,11 @@ _CAMPAIGNS_S: Final = (0.02, 0.1)
 """If there is only one round, the preferred leader starts an election at these times, unless there
 is a leader. The other nodes open their replicas at the same time."""
 
+_CAMPAIGNS_AT_ONCE: Final = 8
+"""The first entries of these leaders share a flush of the journal. The votes of a whole round would
+occupy the threads that also flush it."""
 _SAVE_S: Final = 0.005
-"""The next election begins when the vote of the last one is saved, or after this time. A whole
-round at once would occupy the threads that also flush the journal."""
+"""The next elections begin when the last vote is saved, or after this time."""
 
 _POLL_S: Final = 0.01
 
@@ -70,10 +72,11 @@ class FirstElections:
 
     async def campaign(self) -> None:
         """Start the elections that are due. The next round may be opened meanwhile."""
-        for replica, is_preferred in self._electing:
-            if is_preferred:
-                await defer(Work.MAINTENANCE)
-                _campaign(replica)
+        due = [each.replica for each in self._electing if each.is_preferred]
+        for count, replica in enumerate(due, 1):
+            await defer(Work.MAINTENANCE)
+            _campaign(replica)
+            if count % _CAMPAIGNS_AT_ONCE == 0:
                 replica.driver.drain()
                 await replica.persister.wait_for_save(_SAVE_S)
 
