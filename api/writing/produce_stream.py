@@ -38,6 +38,10 @@ _TURN_BYTES: Final = 256 * 1024
 _BULK_BYTES: Final = 64 * 1024
 """After a message of this size, the stream waits for a step before it takes the next one."""
 
+_BULK_RECORDS: Final = 500
+"""A message that begins with a larger batch is submitted in a step. Checking its records can take
+milliseconds, and the loop has just spent as long on receiving them."""
+
 _MORE: Final = attrgetter("more")
 
 
@@ -93,6 +97,8 @@ class ProduceStream:
             turn = self._rates.book(self._call.principal, produce_cost(message, self._call.allows))
             if turn.wait_s:
                 return partial(self._submit_in_turn, turn, requests)
+        if message.batch.record_count > _BULK_RECORDS:
+            return partial(self._submit_later, requests, perf_counter())
         return self._submit(requests, perf_counter())
 
     async def _submit_in_turn(

@@ -15,6 +15,7 @@ from quorumlog.errors import InvalidArgument, Overloaded
 from quorumlog.log.format.batch import CODEC_ZSTD
 from quorumlog.log.format.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.scheduler import Work
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
 from support.handler_calls import duplex_of, failure, settle
@@ -125,6 +126,18 @@ async def test_other_tasks_run_between_large_plain_batches(
     requests = [produce(b"a" * size_bytes, request_id=number) for number in range(4)]
     let_steps_take(0.001)
     assert await submitted_between_turns(cluster, service, requests) == counts
+
+
+@pytest.mark.parametrize(("records", "waits"), [(10, False), (1000, True)])
+async def test_a_batch_of_many_records_waits_for_a_step_and_keeps_its_place(
+    service: LogService, records: int, waits: bool
+) -> None:
+    scheduler = let_steps_take(0.001)
+    stream = Stream(service)
+    await stream.send(produce(*[b"a"] * records), produce(b"b", request_id=1))
+    await stream.finish()
+    assert (scheduler.waited_s[Work.BULK_WRITE] > 0) == waits
+    assert [each.base_offset for each in stream.messages] == [0, records]
 
 
 async def test_small_requests_do_not_overtake_large_ones(
