@@ -177,7 +177,7 @@ def _add_replicas(site: Site, progress: Progress) -> None:
             new = [node for node in nodes if node not in each.replicas]
             client.assign_replicas(_COPIED.name, each.partition, [*each.replicas, *new])
         while any(each.wanted for each in client.describe_topic(_COPIED.name).partitions):
-            time.sleep(_POLL_S)
+            time.sleep(_POLL_S)  # no call waits for the end of a reassignment
         progress.add(site.records_in(_COPIED))
 
 

@@ -34,8 +34,7 @@ class Verdict:
 
 
 class ReplayCheck:
-    """Checks the records of all partitions. Those of one partition must be added in the order of
-    the log."""
+    """Checks the records of all partitions. Add each partition's records in log order."""
 
     def __init__(self, flights: Sequence[Flight]) -> None:
         self._flights = flights

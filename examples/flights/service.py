@@ -1,7 +1,7 @@
 """A service that sends small records on a fixed schedule, and measures their latency.
 
 It runs as a process. As a task or a thread of the demo, it would also measure how long the replay
-holds the GIL. All times are those of ``time.monotonic``, which is the same in both processes.
+holds the GIL. All times come from ``time.monotonic``, which is the same in both processes.
 """
 
 import asyncio
