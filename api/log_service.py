@@ -249,30 +249,19 @@ class LogService:
         offset = await self._offset(topic, request.partition, request.start, topic_id)
         principal = self._gate.principal_of(caller)
         allowance_bytes = request.allowance_bytes or sys.maxsize
-        # Python clients open a stream again by themselves. They name the topic's id from release
-        # 0.2 on, and their methods from 0.4 on. Other callers may be stubs.
-        is_known = request.allowance_bytes or (request.topic_id and request.methods)
-        may_be_stub = tail is None and not is_known
-        scope = tail if request.topic_id else "never ended"
-        may_push = scope is None and not request.allowance_bytes
-        is_pushed = is_behind = False
+        if tail is None:
+            stream = holds.for_consume(self._memory, request)
+        else:
+            stream = holds.SubscriptionHolds(self._memory, scope=tail)
         while True:
             size_bytes = min(max_bytes, allowance_bytes)
             if rates.are_set:
                 size_bytes = rates.read_size(principal, topic, size_bytes)
             # Records that a quota holds back must not delay the client's other topics.
-            within = (scope, topic) if rates.are_set else scope
-            separate = holds.separate(self._memory) if may_be_stub else None
-            if separate is not None:
-                hold = separate
-            elif is_pushed:
-                hold = holds.pushed(self._memory, within, ends_early=is_behind and not may_be_stub)
-            else:
-                hold = holds.requested(self._memory, within)
-            with hold:
+            with stream.next_hold(topic if rates.are_set else None) as hold:
                 fetch = self._fetcher(request, topic_id, offset, hold)
                 fetched = await hold.read(fetch, offset, size_bytes, wait_s, heartbeat_s)
-                if hold.is_refused and is_pushed and separate is None:
+                if hold.is_refused and stream.may_end:
                     # A heartbeat, because a client's time for retries begins at its last response.
                     yield self._message_of(fetched, topic, offset)
                     raise holds.RequestAgain(offset)
@@ -294,7 +283,7 @@ class LogService:
                 yield message
             offset, is_behind = message.next_offset, message.next_offset < message.high_watermark
             del message
-            is_pushed = is_pushed or (may_push and sent_bytes > 0)
+            stream.note_sent(sent_bytes, is_behind=is_behind)
             allowance_bytes -= sent_bytes
             if allowance_bytes < sent_bytes or not (request.follow or is_behind):
                 return

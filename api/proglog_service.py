@@ -7,6 +7,7 @@ records that it knows to be committed. The topic is created on first use.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from functools import partial
@@ -26,6 +27,7 @@ from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.response_memory import (
+    CallHold,
     Hold,
 )
 from quorumlog.broker.translation import NO_METHODS
@@ -123,14 +125,16 @@ class ProglogService:
         topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
         memory, limits = self._broker.response_memory, self._limits
         while True:
-            with Hold(memory) as hold:
+            with CallHold(memory) as hold:
                 read = partial(self._fetch_from, topic_id, hold, offset)
                 fetch = await hold.read(read, offset, limits.fetch_bytes, limits.heartbeat_s)
                 slices, next_offset = await held_slices(memory, hold, fetch, offset)
                 del fetch
                 while slices:
-                    for response in _responses(slices.popleft()):
-                        yield response
+                    # Only the encoding of a response remains while it waits for the client.
+                    unsent = deque(_responses(slices.popleft()))
+                    while unsent:
+                        yield unsent.popleft()
             offset = max(offset, next_offset)
 
     async def GetServers(

@@ -7,7 +7,7 @@ through a ``LeaderRelay``.
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from itertools import count
 from typing import Final
@@ -80,8 +80,10 @@ class RecordsService:
         if request.HasField("filter"):
             raise InvalidArgument("Read takes no filter: call ReadFiltered")
         async with aclosing(self.ReadFiltered(request, caller)) as responses:
-            async for response in responses:
-                yield response
+            # As in ReadFiltered.
+            with suppress(StopAsyncIteration):
+                while True:
+                    yield await anext(responses)
 
     async def ReadFiltered(
         self, request: pb.ReadRequest, caller: Caller
@@ -89,8 +91,10 @@ class RecordsService:
         await self._wait_for_topic(request.topic)
         reader = TopicReader(self._broker, self._relay, self._limits, request)
         async with aclosing(reader.responses()) as responses:
-            async for response in responses:
-                yield response
+            # A loop variable would keep each response while its encoding waits for the client.
+            with suppress(StopAsyncIteration):
+                while True:
+                    yield await anext(responses)
 
     async def NewProducer(
         self, request: pb.NewProducerRequest, caller: Caller

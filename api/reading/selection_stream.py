@@ -27,6 +27,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.response_memory import (
+    CallHold,
     Hold,
 )
 from quorumlog.broker.translation import NO_METHODS
@@ -94,7 +95,7 @@ class SelectionStream:
                     number, end = self._asked, partition.offset
                     self._has_caught_up = False
                     while not self._has_caught_up:
-                        with Hold(self._broker.response_memory) as hold:
+                        with CallHold(self._broker.response_memory) as hold:
                             yield await self._next_response(begin, partition, number, end, hold)
                         # The read and the send may both have finished at once.
                         await defer_if_long(Work.READ)

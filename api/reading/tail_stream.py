@@ -16,7 +16,7 @@ from quorumlog.api.serving.duplex import Duplex
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
     UNCOUNTED_BYTES,
-    Hold,
+    CallHold,
     ResponseMemory,
 )
 from quorumlog.errors import InvalidArgument
@@ -69,7 +69,7 @@ class TailStream:
         self._unsent_bytes = 0
         self._sending_bytes = 0
         self._memory = memory
-        self._hold = Hold(memory)
+        self._hold = CallHold(memory)
         self._has_room = asyncio.Event()
         self._wakeup = Wakeup()
         self._error: BaseException | None = None

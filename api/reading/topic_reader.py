@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -11,6 +12,7 @@ from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
+    CallHold,
     Hold,
     ResponseMemory,
 )
@@ -88,12 +90,16 @@ class TopicReader:
                 )
                 if not done:
                     yield pb.ReadResponse()
-                for task in done:
-                    reader = self._next.pop(task)
-                    response = task.result()
-                    if response is not None:
-                        self._continue(reader)
-                        yield response
+                while done:
+                    task = done.pop()
+                    reader, response = self._next.pop(task), task.result()
+                    if response is None:
+                        continue
+                    # No variable may keep the response while its encoding waits for the client.
+                    unsent = [response]
+                    del task, response
+                    with self._continuing(reader):
+                        yield unsent.pop()
                 self._add_partitions()
         finally:
             for task in self._next:
@@ -102,6 +108,18 @@ class TopicReader:
             await asyncio.gather(*self._next, return_exceptions=True)
             for reader in self._next.values():
                 await reader.aclose()
+
+    @contextmanager
+    def _continuing(self, reader: _Responses) -> Iterator[None]:
+        """Read ahead during the block, or only after it if the node is short of memory."""
+        reads_ahead = not self._memory.is_pool_full
+        if reads_ahead:
+            self._continue(reader)
+        try:
+            yield
+        finally:
+            if not reads_ahead:
+                self._continue(reader)
 
     def _continue(self, reader: _Responses) -> None:
         self._next[asyncio.create_task(_next_of(reader))] = reader
@@ -126,7 +144,7 @@ class TopicReader:
         reported, reported_s = offset, now_s()
         is_behind = end is not None
         while end is None or offset < end:
-            with Hold(self._memory, owner=self) as hold:
+            with CallHold(self._memory, owner=self) as hold:
                 if is_behind:  # otherwise another node might send records in vain
                     await hold.reserve(self._fetch_bytes)
                 place = (topic, partition, offset)

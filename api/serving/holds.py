@@ -1,12 +1,9 @@
 """Chooses the owner under which a call holds memory (``broker/response_memory.py``).
 
-A client reads a response that it has *requested*: that of a unary call, the first one of a stream,
-or one within an allowance. So these wait for each other only while the whole client stalls. Later
-responses of a stream are *pushed*, and one paused consumer may keep them in gRPC for ever. They
-have another owner, so that the client's other consumers continue.
-
-A generated stub may leave any response unread, and may not retry. So each of its streams is a
-*separate* owner while the node has memory to spare.
+A client reads the responses that it has *requested*: by a unary call, or within an allowance. So
+they share an owner, and wait for each other only while the whole client stalls. A stream without an
+allowance *pushes* its responses, and a paused consumer may leave one in gRPC for ever. The client's
+other consumers must not wait for it.
 """
 
 from collections.abc import Hashable, Iterator
@@ -14,16 +11,17 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, Hold, ResponseMemory
+from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, CallHold, Hold, ResponseMemory
 from quorumlog.errors import Overloaded
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.scheduler import CLIENT
 
 _PUSH_WAIT_S: Final = 1.0
-"""A pushed response waits at most this long for memory. Then its stream ends."""
+"""A stream that its client reopens waits at most this long for memory."""
 _MAX_PUSHED_BYTES: Final = POOL_BYTES + 8 * 1024 * 1024
-"""With this much in use, the node pushes no records to a consumer that is behind."""
+"""With this much in use, such a stream pushes no records to a consumer that is behind."""
 _MAX_SEPARATE_BYTES: Final = 96 * 1024 * 1024
-"""With this much in use, no stream is separate. Otherwise one client could stop all replays."""
+"""With this much in use, streams share their owner. Otherwise a client could stop all replays."""
 
 
 class RequestAgain(Overloaded):
@@ -34,33 +32,79 @@ class RequestAgain(Overloaded):
         super().__init__(f"too many responses are unread: call again from offset {offset}")
 
 
-def requested(memory: ResponseMemory, scope: Hashable = None) -> Hold:
-    """A client's responses with different ``scope`` do not wait for each other."""
-    return Hold(memory, (CLIENT.get(), scope))
+class StreamHolds:
+    """The holds for the requested responses of one stream.
+
+    Attributes:
+        may_end: the stream ends with :class:`RequestAgain` if its next hold gets no memory.
+    """
+
+    def __init__(self, memory: ResponseMemory, scope: Hashable = None) -> None:
+        """A client's streams with different ``scope`` do not wait for each other."""
+        self.may_end = False
+        self._memory = memory
+        self._scope = scope
+
+    def next_hold(self, topic: str | None) -> Hold:
+        """With ``topic``, it does not delay the client's other topics."""
+        return _requested(self._memory, self._scope, topic)
+
+    def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
+        """The transport has taken a response."""
 
 
-def separate(memory: ResponseMemory) -> Hold | None:
-    """None: the stream has to share the memory of its client."""
-    if memory.used_bytes >= _MAX_SEPARATE_BYTES:
-        return None
-    # The use may rise while the stream waits for records.
-    return Hold(memory, ceiling_bytes=_MAX_SEPARATE_BYTES + POOL_BYTES)
+class SubscriptionHolds(StreamHolds):
+    """For a Tail call, which takes over each response at once. Only a quota makes these holds wait
+    for a client. So beyond the pool, all calls share one read at a time."""
+
+    def next_hold(self, topic: str | None) -> Hold:
+        if topic is None and self._memory.is_pool_full:
+            return CallHold(self._memory, "subscriptions")
+        return super().next_hold(topic)
 
 
-def pushed(memory: ResponseMemory, scope: Hashable, *, ends_early: bool) -> Hold:
-    ceiling_bytes = _MAX_PUSHED_BYTES if ends_early else MAX_BYTES
-    return Hold(
-        memory,
-        (CLIENT.get(), scope, ends_early),
-        ceiling_bytes=ceiling_bytes,
-        patience_s=_PUSH_WAIT_S,
-    )
+class _KeptOpen(StreamHolds):
+    """Pushes to a caller that may read its streams in any order, and may not retry."""
+
+    def next_hold(self, topic: str | None) -> Hold:
+        if self._memory.used_bytes >= _MAX_SEPARATE_BYTES:
+            return super().next_hold(topic)
+        # The use may rise while the stream waits for records.
+        return CallHold(self._memory, ceiling_bytes=_MAX_SEPARATE_BYTES + POOL_BYTES)
+
+
+class _Reopened(StreamHolds):
+    """Pushes to a Python client of release 0.4 or 0.5. It opens a stream only when it has room, so
+    the first records count as requested."""
+
+    _ceiling_bytes = MAX_BYTES
+
+    def next_hold(self, topic: str | None) -> Hold:
+        if not self.may_end:
+            return super().next_hold(topic)
+        owner = (CLIENT.get(), "pushed", topic, self._ceiling_bytes)
+        return CallHold(
+            self._memory, owner, ceiling_bytes=self._ceiling_bytes, patience_s=_PUSH_WAIT_S
+        )
+
+    def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
+        self.may_end = self.may_end or size_bytes > 0
+        self._ceiling_bytes = _MAX_PUSHED_BYTES if is_behind else MAX_BYTES
+
+
+def for_consume(memory: ResponseMemory, request: pb.ConsumeRequest) -> StreamHolds:
+    if request.allowance_bytes:
+        return StreamHolds(memory)
+    # These clients do not name themselves, but always send both fields.
+    if request.topic_id and request.methods:
+        return _Reopened(memory)
+    return _KeptOpen(memory, "kept open")
 
 
 @contextmanager
 def until_sent(memory: ResponseMemory, caller: Caller) -> Iterator[Hold]:
     """The hold of a unary call, which lasts beyond the block until the response is sent."""
-    hold = requested(memory)
+    hold = _requested(memory)
     try:
         yield hold
     except BaseException:
@@ -68,3 +112,7 @@ def until_sent(memory: ResponseMemory, caller: Caller) -> Iterator[Hold]:
         raise
     if hold.size_bytes:
         caller.after_response(hold.release)
+
+
+def _requested(memory: ResponseMemory, scope: Hashable = None, topic: str | None = None) -> Hold:
+    return CallHold(memory, (CLIENT.get(), scope, topic))

@@ -7,6 +7,7 @@ from quorumlog.broker.response_memory import (
     OWNER_BYTES,
     POOL_BYTES,
     SMALL_BYTES,
+    CallHold,
     Hold,
     ResponseMemory,
 )
@@ -48,3 +49,14 @@ async def test_reads_that_are_set_apart_do_not_stop_the_others_of_their_owner():
     hanging.set_apart("bucket")
     hanging.keep(POOL_BYTES)
     assert Hold(memory, "a").take(POOL_BYTES) == SMALL_BYTES
+
+
+@simulated
+async def test_the_copy_that_grpc_keeps_counts_against_the_pool():
+    memory = ResponseMemory()
+    holds = [CallHold(memory, owner) for owner in "aabc"]
+    sizes = [hold.take(POOL_BYTES) for hold in holds]
+    assert sizes == [OWNER_BYTES // 2, 0, (POOL_BYTES - OWNER_BYTES) // 2, SMALL_BYTES]
+    for hold in holds:
+        hold.release()
+    assert memory.room_for("a") == OWNER_BYTES

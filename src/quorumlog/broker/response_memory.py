@@ -13,7 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import replace
-from typing import Final, Self
+from typing import ClassVar, Final, Self
 
 from quorumlog.broker.values import Fetch
 
@@ -42,7 +42,9 @@ class ResponseMemory:
     def __init__(self) -> None:
         self.used_bytes = 0
         self._conversions = asyncio.Semaphore(_CONVERSIONS)
+        self._pooled_bytes = 0
         self._held: dict[Hashable, int] = {}
+        """Both include the copies that transports keep."""
         self._granted_s: dict[Hashable, float] = {}
         """When each owner that holds memory last got some for a read."""
         self._waiting: dict[Hashable, dict[Hold, tuple[int, asyncio.Event]]] = {}
@@ -53,9 +55,13 @@ class ResponseMemory:
         """The number of reads that wait for memory."""
         return sum(map(len, self._waiting.values()))
 
+    @property
+    def is_pool_full(self) -> bool:
+        return self._pooled_bytes >= POOL_BYTES
+
     def room_for(self, owner: Hashable) -> int:
         """The bytes that the pool has left for ``owner``. They may be negative."""
-        return min(POOL_BYTES - self.used_bytes, OWNER_BYTES - self._held.get(owner, 0))
+        return min(POOL_BYTES - self._pooled_bytes, OWNER_BYTES - self._held.get(owner, 0))
 
     def converting(self, fetched: Fetch) -> AbstractAsyncContextManager[None]:
         """Limit the large conversions that run at a time, because each needs several copies of its
@@ -63,7 +69,7 @@ class ResponseMemory:
         return self._conversions if len(fetched.data) > UNCOUNTED_BYTES else nullcontext()
 
     def _grant(self, hold: "Hold", max_bytes: int) -> bool:
-        room_bytes = self.room_for(hold.owner)
+        room_bytes = self.room_for(hold.owner) // hold.COPIES
         if room_bytes < _READ_BYTES:
             if hold.owner in self._held or self.used_bytes + _READ_BYTES > hold.ceiling_bytes:
                 return False
@@ -76,7 +82,8 @@ class ResponseMemory:
     def _resize(self, hold: "Hold", size_bytes: int) -> None:
         added_bytes, hold.size_bytes = size_bytes - hold.size_bytes, size_bytes
         self.used_bytes += added_bytes
-        held_bytes = self._held.pop(hold.owner, 0) + added_bytes
+        self._pooled_bytes += added_bytes * hold.COPIES
+        held_bytes = self._held.pop(hold.owner, 0) + added_bytes * hold.COPIES
         if held_bytes:
             self._held[hold.owner] = held_bytes
         else:
@@ -121,6 +128,9 @@ class Hold:
         granted_bytes: the size that the present read may have. 0: it has no memory for a read.
         is_refused: the last read has returned no records, because it got no memory.
     """
+
+    COPIES: ClassVar[int] = 1
+    """How often its size counts against the pool."""
 
     __slots__ = (
         "_memory",
@@ -187,7 +197,7 @@ class Hold:
 
     def regain(self) -> None:
         """After :meth:`keep`, take the rest of the grant again, as far as the pool still has it."""
-        available_bytes = self.size_bytes + max(self._memory.room_for(self.owner), 0)
+        available_bytes = self.size_bytes + max(self._memory.room_for(self.owner), 0) // self.COPIES
         self.granted_bytes = min(self.granted_bytes, max(available_bytes, SMALL_BYTES))
         self.keep(self.granted_bytes)
 
@@ -227,3 +237,11 @@ class Hold:
         if self.granted_bytes:
             self.keep(len(fetched.data))
         return fetched
+
+
+class CallHold(Hold):
+    """The hold of a gRPC call. gRPC keeps both a response and its own copy until it is sent."""
+
+    COPIES = 2
+
+    __slots__ = ()

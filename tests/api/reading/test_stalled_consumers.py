@@ -114,6 +114,17 @@ async def test_a_stub_may_read_its_streams_in_any_order(cluster, others):
         assert await replay(cluster, methods=0) == VALUES
 
 
+async def test_the_stream_of_a_stub_waits_for_memory_and_is_never_ended(cluster, others):
+    others.keep(MAX_BYTES - POOL_BYTES)
+    async with consume(cluster, methods=0) as responses:
+        assert values_of(await anext(responses)) == VALUES[:1]
+        others.keep(MAX_BYTES)
+        for _ in range(3):
+            assert (await anext(responses)).next_offset == 1
+        others.release()
+        assert [value async for each in responses for value in values_of(each)] == VALUES[1:]
+
+
 async def test_the_streams_of_one_stalled_stub_do_not_take_the_whole_budget(cluster, others):
     others.keep(MAX_BYTES - 4 * RESPONSE_BYTES)
     request = consume_request(cluster, topic_id=0)
