@@ -26,6 +26,17 @@ def warn_of_argument(message: str) -> None:
     warnings.warn(message, RuntimeWarning, stacklevel=level + 1)
 
 
+def warn_of_deprecation(message: str) -> None:
+    """The warning is only shown even if warnings are errors, so that it neither interrupts a
+    shutdown nor replaces an exception of the program."""
+    entry, level = _entry()
+    try:
+        warnings.warn(message, DeprecationWarning, stacklevel=level + 1)
+    except DeprecationWarning as warning:
+        frame = entry.f_back or entry
+        warnings.showwarning(warning, DeprecationWarning, frame.f_code.co_filename, frame.f_lineno)
+
+
 def is_argument(name: str, value: int) -> bool:
     """Whether the program has passed ``value`` as ``name`` in its present call. Otherwise the
     library has computed it, has read it, or has checked it before."""

@@ -176,6 +176,8 @@ async def test_a_cancelled_or_stopped_service_misses_nothing(client, async_clien
             async for record in consumer:
                 await asyncio.sleep(0)
                 ledger.add(record.offset)
+            if kind is not group:
+                await consumer.commit()  # after the first one, a stop does not commit
             consumer.stop()
 
     for point in await_points(sample=SAMPLE // 2):

@@ -540,6 +540,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
+        auto_commit_s: Literal["default"] | None = "default",
     ) -> "Consumer[V]": ...
 
     @overload
@@ -555,6 +556,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "GroupConsumer[V]": ...
 
     def consumer(
@@ -577,6 +579,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         group: str | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "Consumer[V] | GroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
@@ -604,6 +607,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
             group: share the partitions with the other consumers of this group, and commit
                 automatically. :meth:`group_consumer` has the further options of groups.
+            auto_commit_s: None: only ``commit`` stores positions. A number is the commit interval
+                of a group. By default a group commits every 5 s, and a checkpoint when it is
+                closed after ``stop``.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
         from quorumlog.client.consuming.record_source import Wakeup
@@ -634,6 +640,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 group,
                 start=start,
                 follow=follow and end is None,
+                auto_commit_s=DEFAULT_AUTO_COMMIT_S
+                if auto_commit_s == "default"
+                else auto_commit_s,
                 max_bytes=max_bytes,
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
@@ -655,6 +664,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec,
             fencing_token,
             read_filter,
+            _commits_at_stop(auto_commit_s),
         )
         return self._consume(topic, partitions, start, options, Wakeup(max_bytes, prefetch_bytes))
 
@@ -694,7 +704,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             ttl_s: the partitions move this long after the process has died or is cut off.
             instance: the name of a static member. When it leaves, its partitions wait for
                 ``rejoin_s`` for the next member with this name.
-            max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
+            retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
+                group cannot be rejoined, for this long.
+            max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
         from quorumlog.client.consuming.reader import ReaderOptions
@@ -723,6 +735,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 group=group,
             ),
             follow,
+            has_on_revoked=on_revoked is not None,
         )
         member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
         return GroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
@@ -791,6 +804,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
+        auto_commit_s: Literal["default"] | None = "default",
     ) -> "MultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
@@ -823,6 +837,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             codec=codec,
             fencing_token=fencing_token,
             read_filter=ReadFilter.of(since, before, key, contains),
+            commits_at_stop=_commits_at_stop(auto_commit_s),
         )
         calls = self._reader_services.leader_calls
         consumer = MultiTopicConsumer(
@@ -969,3 +984,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.client.tables import ClusterTable
 
         return ClusterTable(self._table_calls, name)
+
+
+def _commits_at_stop(auto_commit_s: object) -> bool:
+    """What ``auto_commit_s`` means for a consumer without a group."""
+    if auto_commit_s not in (None, "default"):
+        raise InvalidArgument(
+            f"auto_commit_s={auto_commit_s!r} needs a group: with a checkpoint, pass None and call "
+            "`commit(record)`"
+        )
+    return auto_commit_s is not None

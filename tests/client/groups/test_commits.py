@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, UndecodableValue
+from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, Unavailable, UndecodableValue
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fill, positions, records_of, send
 from support.last_tombstones import remove_last_tombstones
@@ -54,15 +54,16 @@ async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, c
             await asyncio.sleep(1)
 
     await two_batches(client)
-    for group in ("cancelled", "running"):
+    for group, position in (("cancelled", 1), ("running", 1), ("buffering", 0)):
         seen, revoked = [], []
-        async with client.group_consumer("in", group, on_revoked=revoked.append) as consumer:
+        on_revoked = revoked.append if group == "buffering" else None
+        async with client.group_consumer("in", group, on_revoked=on_revoked) as consumer:
             task = asyncio.create_task(read(consumer, seen))
             await until(lambda seen=seen: len(seen) == 2)
             if group == "cancelled":
                 task.cancel()
                 await asyncio.wait([task])
-        assert (await positions(client, group), revoked) == ([1], [])
+        assert (await positions(client, group), revoked) == ([position], [])
         await asyncio.gather(task, return_exceptions=True)
 
 
@@ -180,3 +181,20 @@ async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster,
         with pytest.raises(TimeoutError):
             await queue.get(1)
         assert [(await client.group(each).describe()).lag for each in "gq"] == [0, 0]
+
+
+@on_nodes(1)
+async def test_a_member_reports_a_dead_cluster_and_then_continues_at_its_commit(cluster, client):
+    await two_batches(client)
+    async with client.group_consumer("in", "g", ttl_s=1, retry_timeout_s=3) as consumer:
+        await consumer.commit(await consumer.next_batch())
+        await consumer.next_batch()
+        node = cluster.leader()
+        cluster.crash(node)
+        for _ in range(2):
+            assert await consumer.getmany(2) == []
+            with pytest.raises(Unavailable, match="could not rejoin group 'g'"):
+                await consumer.getmany(3)
+        cluster.restart(node)
+        await asyncio.sleep(10)
+        assert (await anext(consumer)).offset == 3

@@ -893,6 +893,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
+        auto_commit_s: Literal["default"] | None = "default",
     ) -> "SyncConsumer[V]": ...
 
     @overload
@@ -908,6 +909,7 @@ class Client(Coordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "SyncGroupConsumer[V]": ...
 
     def consumer(
@@ -930,6 +932,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         group: str | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "SyncConsumer[V] | SyncGroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
@@ -957,6 +960,9 @@ class Client(Coordinator):
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
             group: share the partitions with the other consumers of this group, and commit
                 automatically. :meth:`group_consumer` has the further options of groups.
+            auto_commit_s: None: only ``commit`` stores positions. A number is the commit interval
+                of a group. By default a group commits every 5 s, and a checkpoint when it is
+                closed after ``stop``.
         """
         check_running("this client")
         make: Any = self._client.consumer  # no overload has all arguments
@@ -978,6 +984,7 @@ class Client(Coordinator):
             topic_id=topic_id,
             codec=codec,
             group=group,
+            auto_commit_s=auto_commit_s,
         )
         from quorumlog.client.blocking.consumer import SyncConsumer
         from quorumlog.client.consuming.consumer import Consumer
@@ -1024,7 +1031,9 @@ class Client(Coordinator):
             ttl_s: the partitions move this long after the process has died or is cut off.
             instance: the name of a static member. When it leaves, its partitions wait for
                 ``rejoin_s`` for the next member with this name.
-            max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
+            retry_timeout_s: a read raises ``Unavailable`` if a partition cannot be read, or the
+                group cannot be rejoined, for this long.
+            max_bytes, prefetch_bytes, codec: as in :meth:`consumer`.
         """
         check_running("this client")
         made = self._client.group_consumer(
@@ -1125,6 +1134,7 @@ class Client(Coordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
+        auto_commit_s: Literal["default"] | None = "default",
     ) -> "SyncMultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
@@ -1150,6 +1160,7 @@ class Client(Coordinator):
             checkpoint=checkpoint,
             fencing_token=fencing_token,
             codec=codec,
+            auto_commit_s=auto_commit_s,
         )
         from quorumlog.client.blocking.consumer import SyncMultiTopicConsumer
 

@@ -15,9 +15,15 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.consuming.handling import Handling
+from quorumlog.client.consuming.finished import Finished
+from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
-from quorumlog.client.consuming.record_source import ArrowStream, RecordSource, in_time
+from quorumlog.client.consuming.record_source import (
+    ArrowStream,
+    RecordSource,
+    in_time,
+    record_limit,
+)
 from quorumlog.client.consuming.rotation import FillFactor
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, WrongContext
@@ -77,7 +83,10 @@ class SyncRecordSource(Generic[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._close(commits=kind is None and self._source._commits_at_close())
+        if kind is None:
+            self.close()
+        else:
+            self._close(UNFINISHED)
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         if not self._source._has_checkpoint:
@@ -107,22 +116,27 @@ class SyncRecordSource(Generic[V]):
                 return None
         return batch
 
-    def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
-        """Return records of one partition that have arrived; an empty list if there is none in
-        time. The list ends before an undecodable record, for which the next call raises."""
+    def getmany(
+        self, timeout_s: float = 0.0, max_records: int | None = None
+    ) -> list[ConsumedRecord[V]]:
+        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
+        there is none in time. The list ends before an undecodable record, for which the next call
+        raises."""
+        limit = record_limit(max_records)
         wait_s = _seconds(timeout_s)
         self._handling.note_read(threading.get_ident())
         records = self._source._new_list()
-        while not self._cursor.take_many(records, max_pages=1):
+        while not self._cursor.take_many(records, limit, max_pages=1):
             if not self._wait(wait_s):
-                break
+                return []
         return records
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
 
         If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
-        for the records of the client's producers, and commits.
+        for the records of the client's producers, and commits. It does not with
+        ``auto_commit_s=None``, or if the program has ever called ``commit``.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
@@ -134,8 +148,8 @@ class SyncRecordSource(Generic[V]):
         return self._cursor.is_stopped
 
     def close(self) -> None:
-        """Stop reading. After :meth:`stop`, commit the checkpoint first. Can be called again."""
-        self._close(commits=self._source._commits_at_close())
+        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
+        self._close(self._source._ending(threading.get_ident()))
 
     def to_arrow(self, *, json: bool = False, schema: Any = None) -> "pyarrow.RecordBatchReader":
         """Return the records as an Arrow stream, which Polars, DuckDB and pandas read.
@@ -190,10 +204,10 @@ class SyncRecordSource(Generic[V]):
         finally:
             self._waiting_thread = None
 
-    def _close(self, *, commits: bool) -> None:
-        is_reader = self._handling.is_reader(threading.get_ident())
+    def _close(self, ending: Ending) -> None:
         with contextlib.suppress(Closed):
-            self._background.run(self._source._end(commits, is_reader))
+            self._background.run(self._source._end(ending))
+        ending.warn_of_guess()
 
 
 def _seconds(timeout_s: float | None) -> float | None:
@@ -279,9 +293,8 @@ class SyncConsumer(SyncRecordSource[V]):
         """Return the current end of every partition: the offset that its next record will get."""
         return self._background.run(self._consumer.end_offsets())
 
-    def commit(self, *, rewind: bool = False) -> dict[int, int]:
-        """Set the checkpoint to the position of this consumer, after the last record that it
-        returned.
+    def commit(self, records: Finished | None = None, *, rewind: bool = False) -> dict[int, int]:
+        """Move the checkpoint past ``records``, or past all records that were returned.
 
         It first waits for the records that the client's producers have accepted.
         The checkpoint is replicated and durable when this returns. The next consumer with this
@@ -289,15 +302,19 @@ class SyncConsumer(SyncRecordSource[V]):
         moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
         the same checkpoint at the same time.
 
+        Args:
+            records: a record, a batch, or a list of them. Each also stands for the earlier records
+                of its partition.
+
         Raises:
-            InvalidArgument: the consumer has no checkpoint.
+            InvalidArgument: the consumer has no checkpoint, or has not reached one of ``records``.
             TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
                 is unchanged.
             StaleFencingToken: a partition whose position has moved has a newer token than the
                 consumer. Its checkpoint is unchanged.
             Unavailable, OutcomeUnknown: as ``Client.commit_checkpoint``.
         """
-        return self._background.run(self._consumer.commit(rewind=rewind))
+        return self._background.run(self._consumer.commit(records, rewind=rewind))
 
 
 class SyncMultiTopicConsumer(SyncRecordSource[V]):
@@ -343,11 +360,13 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         """The partitions that are paused, by topic."""
         return self._consumer.paused
 
-    def commit(self, *, rewind: bool = False) -> dict[str, dict[int, int]]:
-        """Set the checkpoint of every topic to the position of this consumer, as
+    def commit(
+        self, records: Finished | None = None, *, rewind: bool = False
+    ) -> dict[str, dict[int, int]]:
+        """Move the checkpoints past ``records``, or past all records that were returned, as
         ``Consumer.commit`` does. Returns the new offsets by topic and partition.
 
         The topics are committed one after the other, so some may be committed when an error is
         raised.
         """
-        return self._background.run(self._consumer.commit(rewind=rewind))
+        return self._background.run(self._consumer.commit(records, rewind=rewind))

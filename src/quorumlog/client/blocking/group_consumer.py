@@ -19,6 +19,7 @@ from typing import Any, Generic, Self
 from quorumlog.client.arguments import seconds
 from quorumlog.client.blocking.consumer import Batches
 from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.finished import Finished
 from quorumlog.client.consuming.record_source import in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch
@@ -96,7 +97,7 @@ class SyncGroupConsumer(Generic[V]):
             self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
-                self._close(has_finished=False)
+                self._close(has_finished=False, has_revoked=False)
 
     def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
@@ -104,24 +105,33 @@ class SyncGroupConsumer(Generic[V]):
 
         The last records that were returned count as processed, unless that is in doubt: in a
         signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
-        over the records, or in another thread than the one that iterates. Then no callback is
-        called, and the group gets these records again.
+        over the records, after a loop has left a list or batch early, or in another thread than the
+        one that iterates. Then the group gets these records again. This guess is deprecated: pass
+        the finished records to :meth:`commit`.
+
+        A consumer with ``on_revoked`` commits here only after that has returned.
         """
-        is_reader = self._handling.is_reader(threading.get_ident())
-        has_finished = is_reader and not self._handling.is_interrupted(self._cursor.is_stopped)
-        last = None
+        thread = threading.get_ident()
+        ending = self._consumer._ending(thread)
+        last, has_revoked = None, False
         try:
-            if has_finished or (is_reader and not self._member.is_processing):
+            if self._handling.is_reader(thread) and self._consumer._may_call_back(thread, ending):
                 with suppress(Closed):
-                    last = self._background.call(self._member.last_rebalance)
+                    last = self._background.call(
+                        partial(self._member.last_rebalance, ending.has_finished)
+                    )
             if last is not None:
                 self._call(last)
+                has_revoked = True
         finally:
-            self._close(has_finished=has_finished)
+            self._close(has_finished=ending.has_finished, has_revoked=has_revoked)
+        ending.warn_of_guess()
 
-    def _close(self, *, has_finished: bool) -> None:
+    def _close(self, *, has_finished: bool, has_revoked: bool) -> None:
         with suppress(Closed):
-            self._background.run(self._member.close(has_finished=has_finished))
+            self._background.run(
+                self._member.close(has_finished=has_finished, has_revoked=has_revoked)
+            )
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
@@ -253,13 +263,19 @@ class SyncGroupConsumer(Generic[V]):
         """The partitions that are paused, sorted."""
         return self._consumer.paused
 
-    def commit(self) -> dict[TopicPartition, int]:
-        """Store the positions after the records that were returned. Returns those that changed.
+    def commit(self, records: Finished | None = None) -> dict[TopicPartition, int]:
+        """Store the positions after ``records``, or after all records that were returned. Returns
+        those that changed.
 
-        After an error, the consumer continues at the positions that the group has.
+        After a failed commit, the consumer continues at the positions that the group has.
+
+        Args:
+            records: a record, a batch, or a list of them. Each also stands for the earlier records
+                of its partition. Those that are committed, or whose partition was revoked, are
+                ignored. From then on, this consumer makes no automatic commits.
 
         Raises:
             AssignmentLost: other members may have the partitions. Nothing was stored.
             OutcomeUnknown: no answer within the time limit.
         """
-        return self._background.run(self._consumer.commit())
+        return self._background.run(self._consumer.commit(records))

@@ -2,7 +2,7 @@
 
 import weakref
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
@@ -33,12 +33,6 @@ class _Watchable:
 
     def _watcher(self) -> "Handling | None":
         return getattr(self, "_handling", None)
-
-    def _list_of(self, items: Iterable[Any]) -> list[Any]:
-        handling = self._watcher()
-        result = [] if handling is None else handling.new_list()
-        result.extend(items)
-        return result
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +75,14 @@ class ConsumedBatch(_Watchable, Generic[V]):
             CodecUnavailable: the batch is compressed, and the library for it is not installed.
             UndecodableValue: the consumer's codec cannot decode a value.
         """
+        # Not a subclass of list, which serializers such as PyYAML refuse.
+        if (handling := self._watcher()) is not None:
+            handling.has_plain_list = True
         if self.codec is not None:
-            return self._list_of(record.value for record in self._records())
+            return [record.value for record in self._records()]
         if (records := self._shared_records()) is not None:
-            return self._list_of(map(itemgetter(1), records))
-        return self._list_of(self._columns().values())
+            return list(map(itemgetter(1), records))
+        return cast("list[V]", list(self._columns().values()))
 
     def headers(self) -> Sequence[Mapping[str, bytes]]:
         """Return the headers of each record, in order, without decoding values."""
@@ -93,7 +90,10 @@ class ConsumedBatch(_Watchable, Generic[V]):
 
     def records(self) -> list[ConsumedRecord[V]]:
         """Return the records with keys, headers and offsets. Raises as :meth:`values` does."""
-        return self._list_of(self._records())
+        handling = self._watcher()
+        records = [] if handling is None else handling.new_list()
+        records.extend(self._records())
+        return records
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         """Iterate over the records. After ``UndecodableValue``, the iterator can continue with the

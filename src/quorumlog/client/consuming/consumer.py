@@ -14,6 +14,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.finished import Finished, offsets_after
 from quorumlog.client.consuming.offset_lists import OffsetLists
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.consuming.record_pages import RecordPage
@@ -67,6 +68,7 @@ class ConsumerOptions(Generic[V]):
         codec: decodes values. None: values are bytes.
         fencing_token: token of the lock under which the consumer commits.
         read_filter: return only the records that match.
+        commits_at_stop: a close after ``stop`` commits the checkpoint.
     """
 
     follow: bool = True
@@ -80,6 +82,7 @@ class ConsumerOptions(Generic[V]):
     codec: Codec[V] | None = None
     fencing_token: int | None = None
     read_filter: ReadFilter | None = None
+    commits_at_stop: bool = True
 
     @property
     def is_bounded(self) -> bool:
@@ -150,6 +153,7 @@ class Consumer(RecordSource[V]):
             wakeup or Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             has_checkpoint=options.checkpoint is not None,
+            commits_at_stop=options.commits_at_stop,
         )
         self.topic = topic
         self._partitions_option = partitions
@@ -161,6 +165,7 @@ class Consumer(RecordSource[V]):
         self._client_state = ClientStateCalls(services.leader_calls, options.request_timeout_s)
         self._topic_id = ANY_TOPIC
         self._committed: dict[int, int] = {}
+        self._began_at: dict[int, int] = {}
         self._committer = Committer()
         self._readers: dict[int, PartitionReader[V]] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
@@ -492,9 +497,10 @@ class Consumer(RecordSource[V]):
             # The consumer was open already, or the partition does not exist.
             await self.seek(partition, start)
 
-    async def commit(self, *, rewind: bool = False) -> dict[int, int]:
-        """Set the checkpoint to the position of this consumer, after the last record that it
-        returned.
+    async def commit(
+        self, records: Finished | None = None, *, rewind: bool = False
+    ) -> dict[int, int]:
+        """Move the checkpoint past ``records``, or past all records that were returned.
 
         It first waits for the records that the client's producers have accepted.
         The checkpoint is replicated and durable when this returns. The next consumer with this
@@ -502,16 +508,48 @@ class Consumer(RecordSource[V]):
         moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
         the same checkpoint at the same time.
 
+        Args:
+            records: a record, a batch, or a list of them. Each also stands for the earlier records
+                of its partition.
+
         Raises:
-            InvalidArgument: the consumer has no checkpoint.
+            InvalidArgument: the consumer has no checkpoint, or has not reached one of ``records``.
             TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
                 is unchanged.
             StaleFencingToken: a partition whose position has moved has a newer token than the
                 consumer. Its checkpoint is unchanged.
             Unavailable, OutcomeUnknown: as ``AsyncClient.commit_checkpoint``.
         """
+        self._commits_at_stop = False
         await self.open()
-        return await self._commit_positions(self._positions(), rewind)
+        if records is None:
+            return await self._commit_positions(self._positions(), rewind)
+        offsets = offsets_after(records)
+        for topic in offsets:
+            if topic != self.topic:
+                raise InvalidArgument(f"this consumer does not read topic {topic!r}")
+        return await self._commit_positions(self._positions_at(offsets, rewind), rewind)
+
+    def _positions_at(
+        self, offsets: Mapping[str, Mapping[int, int]], rewind: bool
+    ) -> dict[int, int]:
+        """The positions to commit if the records before ``offsets`` are finished."""
+        # The next consumer would take a partition without a checkpoint for one that was added.
+        positions = {
+            partition: min(first, self.position(partition))
+            for partition, first in self._began_at.items()
+            if partition not in self._committed
+        }
+        for partition, offset in offsets.get(self.topic, {}).items():
+            reader = self._reader_of(partition)
+            if offset > reader.next_offset:
+                raise InvalidArgument(
+                    f"this consumer is at offset {reader.next_offset} of {self.topic}/{partition}, "
+                    f"before record {offset - 1}: commit only records that it has returned"
+                )
+            if rewind or offset > self._committed.get(partition, 0):
+                positions[partition] = reader.skip_removed(offset)
+        return positions
 
     async def _commit_processed(self, *, has_finished: bool) -> None:
         if self._is_open and not self._closed:
@@ -617,6 +655,7 @@ class Consumer(RecordSource[V]):
         if partition in self._readers:
             self._rotation.replace(self._readers[partition], reader)
         else:
+            self._began_at[partition] = offset
             reader.high_watermark = self._listed_ends[
                 partition
             ]  # for the lag before its first call

@@ -3,6 +3,9 @@
 ``close()`` after ``break`` must commit them. ``close()`` in a ``finally`` block after an error, or
 in a signal handler, must not. The call looks the same, so this module looks at its circumstances.
 In doubt the records are delivered again.
+
+This inspection is deprecated and frozen. It exists for the loops of released programs: add no
+pattern, and use it for nothing new. A program says what it has finished with ``commit(record)``.
 """
 
 import inspect
@@ -14,9 +17,10 @@ from functools import partial
 from opcode import opname
 from operator import attrgetter, length_hint
 from types import CodeType, FrameType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from quorumlog.client.output_barrier import current_feed
+from quorumlog.program_warnings import warn_of_deprecation
 from quorumlog.signal_handlers import has_interrupted
 
 T = TypeVar("T")
@@ -33,6 +37,33 @@ _LEAVE_LOOP: Final = frozenset({"POP_TOP", "POP_ITER", "END_FOR", "END_ASYNC_FOR
 """They drop the iterator at ``break``, at ``return`` and at the end."""
 
 
+class Ending(NamedTuple):
+    """The circumstances of a ``close``.
+
+    Attributes:
+        is_interrupted: an exception or a signal has ended the program's work.
+        has_finished: the last records that were returned count as processed.
+        is_guess: the inspection decides what is committed.
+    """
+
+    is_interrupted: bool
+    has_finished: bool
+    is_guess: bool
+
+    def warn_of_guess(self) -> None:
+        if self.is_guess:
+            verdict = "finished" if self.has_finished else "not finished"
+            warn_of_deprecation(
+                f"close() has guessed that the last records were {verdict}. This is deprecated: "
+                "use `consumer.work(handler)`, or pass `auto_commit_s=None` and call "
+                "`consumer.commit(record)`"
+            )
+
+
+UNFINISHED: Final = Ending(is_interrupted=True, has_finished=False, is_guess=False)
+"""For a close that needs no inspection, because it commits nothing."""
+
+
 class Handling:
     """What a consumer knows about the code that handles its records."""
 
@@ -41,10 +72,14 @@ class Handling:
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
         self._loops: list[_Loop] = []
+        self.batch_count = 0
+        self.has_plain_list = False
+        """The program has called ``values`` since its last read. Loops over those are not seen."""
 
     def note_read(self, reader: object) -> None:
         """The task or thread ``reader`` asks for more records, so it has finished the others."""
         self._reader = reader
+        self.has_plain_list = False
         if (feed := current_feed.get()) is not None:
             feed.note_input()
         self._outer_error = sys.exception()
@@ -59,6 +94,29 @@ class Handling:
 
     def is_reader(self, caller: object) -> bool:
         return caller == self._reader
+
+    def ending(self, caller: object, *, is_stopped: bool, is_commit_due: bool) -> Ending:
+        """Judge a ``close`` in the task or thread ``caller``.
+
+        Args:
+            is_commit_due: commits are automatic, and the program has not asked for more since it
+                got its last records.
+        """
+        is_reader = self.is_reader(caller)
+        is_interrupted = self.is_interrupted(is_stopped)
+        is_in_doubt = is_interrupted or self._may_have_skipped(is_stopped)
+        has_left_loop = any(loop.exit and loop.rest == () for loop in self._loops)
+        return Ending(
+            is_interrupted,
+            has_finished=is_reader and not is_in_doubt,
+            is_guess=is_commit_due and is_reader and (is_in_doubt or has_left_loop),
+        )
+
+    def _may_have_skipped(self, is_stopped: bool) -> bool:
+        # A job that reads a single batch in each run has to advance.
+        if self.has_plain_list and (is_stopped or self.batch_count > 1):
+            return True
+        return any(length_hint(loop.rest) for loop in self._loops)
 
     def is_interrupted(self, is_stopped: bool) -> bool:
         """Whether the caller runs because of an exception or a signal, or after one has ended a
@@ -124,7 +182,8 @@ class _Loop:
     which the loop has dropped its iterator.
 
     Attributes:
-        rest: the records of its list or batch that the loop has not reached.
+        rest: the records of its list or batch that the loop has not reached. ``()`` for a
+            loop over the consumer.
         exit: empty while the loop runs, then the code and the instruction that have ended it.
     """
 

@@ -15,6 +15,7 @@ from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
+from quorumlog.client.consuming.finished import Finished, offsets_after
 from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, Wakeup
 from quorumlog.client.consuming.topic_finder import TopicFinder
@@ -55,6 +56,7 @@ class MultiTopicConsumer(RecordSource[V]):
             Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             has_checkpoint=options.checkpoint is not None,
+            commits_at_stop=options.commits_at_stop,
         )
         self._finder = finder
         self._start = start
@@ -258,15 +260,27 @@ class MultiTopicConsumer(RecordSource[V]):
         for consumer in self._consumers.values():
             consumer._rewind()
 
-    async def commit(self, *, rewind: bool = False) -> dict[str, dict[int, int]]:
-        """Set the checkpoint of every topic to the position of this consumer, as
+    async def commit(
+        self, records: Finished | None = None, *, rewind: bool = False
+    ) -> dict[str, dict[int, int]]:
+        """Move the checkpoints past ``records``, or past all records that were returned, as
         ``Consumer.commit`` does. Returns the new offsets by topic and partition.
 
         The topics are committed one after the other, so some may be committed when an error is
         raised.
         """
+        self._commits_at_stop = False
         await self.open()
-        return await self._commit_positions(self._positions(), rewind)
+        if records is None:
+            return await self._commit_positions(self._positions(), rewind)
+        offsets = offsets_after(records)
+        for topic in offsets:
+            if not self._finder.matches(topic):  # otherwise it may have been dropped
+                self._of(topic)  # raises for a topic that this consumer does not read
+        positions = {
+            topic: each._positions_at(offsets, rewind) for topic, each in self._consumers.items()
+        }
+        return await self._commit_positions(positions, rewind)
 
     async def _commit_processed(self, *, has_finished: bool) -> None:
         if self._is_open and not self._is_closed:

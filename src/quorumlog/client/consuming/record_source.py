@@ -7,6 +7,7 @@ the program's thread.
 """
 
 import asyncio
+import sys
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
@@ -14,11 +15,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.budget import Budget
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import Handling
+from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
+from quorumlog.runtime import checks
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
@@ -41,13 +43,18 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     _places: ClassVar[tuple[str, ...]]
     """The Arrow columns that say where a record is from."""
 
-    def __init__(self, wakeup: "Wakeup", *, is_bounded: bool, has_checkpoint: bool) -> None:
+    def __init__(
+        self, wakeup: "Wakeup", *, is_bounded: bool, has_checkpoint: bool, commits_at_stop: bool
+    ) -> None:
         self._cursor: RecordCursor[V] = RecordCursor()
         self._wakeup = wakeup
         self._pacer = Pacer()
         self._is_open = False
         self._handling = Handling()
         self._has_checkpoint = has_checkpoint
+        self._commits_at_stop = has_checkpoint and commits_at_stop
+        """The first ``commit`` ends this: such a program may have buffered the later records."""
+        self._has_read_after_stop = False
         self._watcher = self._handling if has_checkpoint else None
         self._unconfirmed: ConsumedBatch[V] | None = None
         self._is_bounded = is_bounded
@@ -85,7 +92,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """End the iteration after the current record, also while it waits.
 
         If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
-        for the records of the client's producers, and commits.
+        for the records of the client's producers, and commits. It does not with
+        ``auto_commit_s=None``, or if the program has ever called ``commit``.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
@@ -97,19 +105,29 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         return self._cursor.is_stopped
 
     async def close(self) -> None:
-        """Stop reading. After :meth:`stop`, commit the checkpoint first. Can be called again."""
-        await self._end(self._commits_at_close(), self._handling.is_reader(asyncio.current_task()))
+        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
+        ending = self._ending(asyncio.current_task())
+        await self._end(ending)
+        ending.warn_of_guess()
 
-    def _commits_at_close(self) -> bool:
+    @property
+    def _is_commit_due(self) -> bool:
+        return self._cursor.is_stopped and self._commits_at_stop and self._stream is None
+
+    def _ending(self, caller: object) -> Ending:
         """Call this in the thread or task that closes the consumer."""
-        is_due = self._cursor.is_stopped and self._has_checkpoint and self._stream is None
-        return is_due and not self._handling.is_interrupted(is_stopped=True)
+        if not self._is_commit_due:
+            return UNFINISHED
+        is_due = not self._has_read_after_stop
+        return self._handling.ending(caller, is_stopped=True, is_commit_due=is_due)
 
-    async def _end(self, commits: bool, is_reader: bool) -> None:
+    async def _end(self, ending: Ending) -> None:
         try:
-            if commits:
-                await self._commit_processed(has_finished=is_reader)
+            if self._is_commit_due and not ending.is_interrupted:
+                has_finished = ending.has_finished or self._has_read_after_stop
+                await self._commit_processed(has_finished=has_finished)
         finally:
+            self._commits_at_stop = False
             await self._close()
 
     def _check_no_stream(self) -> None:
@@ -136,7 +154,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             if is_late:
                 break
             is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
-        return False if cursor.is_stopped else None
+        if not cursor.is_stopped:
+            return None
+        self._has_read_after_stop = True
+        return False
 
     def _wait(self, timeout_s: float | None) -> Awaitable[bool | None]:
         self._handling.note_read(asyncio.current_task())
@@ -193,15 +214,19 @@ class RecordSource(KeepsFormerNames, Generic[V]):
                 return None
         return part
 
-    async def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
-        """Return records of one partition that have arrived; an empty list if there is none in
-        time. The list ends before an undecodable record, for which the next call raises."""
+    async def getmany(
+        self, timeout_s: float = 0.0, max_records: int | None = None
+    ) -> list[ConsumedRecord[V]]:
+        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
+        there is none in time. The list ends before an undecodable record, for which the next call
+        raises."""
+        limit = record_limit(max_records)
         self._handling.note_read(asyncio.current_task())
         await self._pace()
         records = self._new_list()
-        while not self._cursor.take_many(records, max_pages=1):
+        while not self._cursor.take_many(records, limit, max_pages=1):
             if not await self._wait(timeout_s):
-                break
+                return []
         return records
 
     async def _take_batch(self) -> ConsumedBatch[V] | None:
@@ -244,6 +269,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             UndecodableValue: a value is no JSON object, or does not fit the columns.
         """
         return ArrowStream(self, json, schema).record_batches()
+
+
+def record_limit(max_records: int | None) -> int:
+    return sys.maxsize if max_records is None else checks.number("max_records", max_records)
 
 
 def in_time(has_records: bool | None, timeout_s: float | None) -> bool:

@@ -12,7 +12,8 @@ from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import Handling
+from quorumlog.client.consuming.finished import Finished, offsets_after
+from quorumlog.client.consuming.handling import Ending, Handling
 from quorumlog.client.consuming.record_source import AsyncBatches, in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.member import Member, Rebalance
@@ -123,26 +124,45 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
         The last records that were returned count as processed, unless that is in doubt: in a
         signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
-        over the records, or in another task than the one that iterates. Then no callback is called,
-        and the group gets these records again.
+        over the records, after a loop has left a list or batch early, or in another task than the
+        one that iterates. Then the group gets these records again. This guess is deprecated: pass
+        the finished records to :meth:`commit`.
+
+        A consumer with ``on_revoked`` commits here only after that has returned.
         """
         member = self._member
         task = asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
-        has_finished = self._handling.is_reader(task) and not self._handling.is_interrupted(
-            self._cursor.is_stopped
-        )
+        ending = self._ending(task)
+        has_revoked = False
         async with self._closing:
             self._closer = task
             try:
-                if has_finished or not member.is_processing:
-                    last = member.last_rebalance()
+                if self._may_call_back(task, ending):
+                    last = member.last_rebalance(ending.has_finished)
                     if last is not None:
                         await self._call(last)
+                        has_revoked = True
             finally:
                 self._closer = None
-                await member.close(has_finished=has_finished)
+                await member.close(has_finished=ending.has_finished, has_revoked=has_revoked)
+        ending.warn_of_guess()
+
+    def _ending(self, caller: object) -> Ending:
+        """Call this in the thread or task that closes the consumer."""
+        is_due = self._member.commits_automatically and self._member.is_processing
+        return self._handling.ending(
+            caller, is_stopped=self._cursor.is_stopped, is_commit_due=is_due
+        )
+
+    def _may_call_back(self, caller: object, ending: Ending) -> bool:
+        if not self._member.is_processing:
+            return True
+        # Automatic commits may have passed records that only the callback stores. Without them,
+        # it is safer to skip a callback that would commit after a failure.
+        is_wanted = self._member.commits_automatically or not ending.is_interrupted
+        return is_wanted and self._handling.is_reader(caller)
 
     @property
     def assignment(self) -> list[TopicPartition]:
@@ -266,16 +286,24 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """The partitions that are paused, sorted."""
         return self._member.paused
 
-    async def commit(self) -> dict[TopicPartition, int]:
-        """Store the positions after the records that were returned. Returns those that changed.
+    async def commit(self, records: Finished | None = None) -> dict[TopicPartition, int]:
+        """Store the positions after ``records``, or after all records that were returned. Returns
+        those that changed.
 
-        After an error, the consumer continues at the positions that the group has.
+        After a failed commit, the consumer continues at the positions that the group has.
+
+        Args:
+            records: a record, a batch, or a list of them. Each also stands for the earlier records
+                of its partition. Those that are committed, or whose partition was revoked, are
+                ignored. From then on, this consumer makes no automatic commits.
 
         Raises:
             AssignmentLost: other members may have the partitions. Nothing was stored.
             OutcomeUnknown: no answer within the time limit.
         """
-        return await self._member.commit()
+        if records is None:
+            return await self._member.commit()
+        return await self._member.commit_offsets(offsets_after(records))
 
     def transaction(self) -> GroupTransaction:
         """Begin outputs that are committed together with the positions. Needs

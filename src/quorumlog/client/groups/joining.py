@@ -45,6 +45,7 @@ from quorumlog.errors import (
     OffsetOutOfRange,
     QuorumlogError,
     RevisionCompacted,
+    Unavailable,
     UnknownTopic,
 )
 from quorumlog.protocol import group_keys as keys
@@ -177,6 +178,26 @@ async def check_kind(
 def can_join_again(error: QuorumlogError) -> bool:
     """Whether ``error`` ends only the present membership."""
     return can_retry(error) or isinstance(error, AssignmentLost | LeaseEnded | RevisionCompacted)
+
+
+async def report_outage(
+    services: GroupServices, group: str, timeout_s: float, report: Callable[[Unavailable], None]
+) -> None:
+    """Call ``report`` after each ``timeout_s``. A member runs this while it tries to join again."""
+    clock = services.readers.nodes.clock
+    with clock:
+        due_s = clock.time() + timeout_s
+        while True:
+            await asyncio.sleep(max(due_s - clock.time(), RETRY_S))
+            if clock.time() < due_s:
+                continue  # this clock pauses while the event loop is blocked
+            due_s = clock.time() + timeout_s
+            report(
+                Unavailable(
+                    f"this consumer could not rejoin group {group!r} for {timeout_s:g} s: check "
+                    "that the cluster is reachable, or read again to keep waiting"
+                )
+            )
 
 
 async def join(

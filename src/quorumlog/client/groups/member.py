@@ -102,6 +102,7 @@ class MemberOptions(Generic[V]):
     rejoin_ms: int
     reader: ReaderOptions[V]
     follow: bool
+    has_on_revoked: bool = False
 
     def __post_init__(self) -> None:
         if self.auto_commit_s is not None and not 0.01 <= self.auto_commit_s <= _IDLE_S:
@@ -129,6 +130,7 @@ class _Owned:
         committed: the position that the group has, or the first offset if it has none.
         reader: has the other two positions. It runs once the program knows of the partition.
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
+        requested: the position of the last commit, which may still be on its way.
     """
 
     place: TopicPartition
@@ -140,6 +142,7 @@ class _Owned:
     reader: PartitionReader[Any]
     reading: "asyncio.Task[None] | None" = None
     is_deleted: bool = False
+    requested: int = 0
 
     @property
     def is_uncommitted(self) -> bool:
@@ -158,6 +161,7 @@ class Member(Generic[V]):
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
         has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
+        commits_automatically: with ``auto_commit_s``, until the first :meth:`commit_offsets`.
     """
 
     def __init__(
@@ -165,6 +169,7 @@ class Member(Generic[V]):
     ) -> None:
         self.group = group
         self.options = options
+        self.commits_automatically = options.auto_commit_s is not None
         self.table: AsyncTable[bytes] = AsyncTable(services.port(GROUP_TABLE + group), None)
         self.now_s = services.tables.clock.monotonic_s
         self.cursor: RecordCursor[V] = RecordCursor()
@@ -192,6 +197,12 @@ class Member(Generic[V]):
         """Given up without a commit, and the program has not been told yet."""
         self._rebalance: Rebalance | None = None
         self._error: QuorumlogError | None = None
+        self._outage: QuorumlogError | None = None
+        """It is raised once, and the member continues to try to join."""
+        self._last_positions: dict[_Owned, int] = {}
+        """The positions when the last rebalance began."""
+        self._has_unfinished = False
+        """The program closes without having finished the last records that it got."""
         self._wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
         self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
         self._ends: GroupEnds | None = None
@@ -257,13 +268,26 @@ class Member(Generic[V]):
         lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
 
     async def _join_again(self) -> None:
-        while True:
-            await asyncio.sleep(RETRY_S)
-            try:
-                return await self._join()
-            except QuorumlogError as error:
-                if not joining.can_join_again(error):
-                    return self._fail(error)
+        timeout_s = self.options.reader.retry_timeout_s
+        reporting = self._tasks.start(
+            joining.report_outage(self._services, self.group, timeout_s, self._note_outage),
+            self.group,
+        )
+        try:
+            while True:
+                await asyncio.sleep(RETRY_S)
+                try:
+                    return await self._join()
+                except QuorumlogError as error:
+                    if not joining.can_join_again(error):
+                        return self._fail(error)
+        finally:
+            reporting.cancel()
+            self._outage = None
+
+    def _note_outage(self, error: QuorumlogError) -> None:
+        self._outage = error
+        self._notify()
 
     def leave(self, reason: str, lease: AsyncLease | None = None) -> None:
         """Give up all partitions without a commit, and join again.
@@ -390,12 +414,14 @@ class Member(Generic[V]):
         self.step_at_s = -inf
         self._wakeup.notify()
 
-    def last_rebalance(self) -> Rebalance | None:
+    def last_rebalance(self, has_finished: bool) -> Rebalance | None:
         """What to tell the program before ``close``. It is returned only once."""
         is_unusable = self._services.readers.nodes.affinity.is_unusable
         if self._has_announced_end or self._is_closed or is_unusable:
             return None
         self._has_announced_end = True
+        self._has_unfinished = self.is_processing and not has_finished
+        self._last_positions = {each: each.reader.next_offset for each in self._owned.values()}
         self._check_lease()
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
@@ -405,10 +431,12 @@ class Member(Generic[V]):
         if self._lease is not None and not self._lease.is_valid:
             self.leave(_NOT_RENEWED)
 
-    async def close(self, *, has_finished: bool = False) -> None:
+    async def close(self, *, has_finished: bool = False, has_revoked: bool = False) -> None:
         """Commit if that is automatic, and leave the group.
 
-        ``has_finished``: the program has also processed the last record that it got.
+        Args:
+            has_finished: the program has also processed the last record that it got.
+            has_revoked: its callback for :meth:`last_rebalance` has returned.
         """
         if self._services.readers.nodes.affinity.is_unusable:
             return
@@ -422,16 +450,29 @@ class Member(Generic[V]):
         async with self._closing:
             try:
                 with suppress(AssignmentLost):
-                    await self._store(self._automatic(self._owned.values()))
+                    await self._store(self._positions_at_close(has_revoked))
             finally:
                 lease, self._lease = self._lease, None
                 revoking = None if lease is None else lease._abandon()
                 self._services.members.pop(self, None)
                 self._owned.clear()
+                self._last_positions.clear()
                 self._rotation = Rotation(self._wakeup.head_start, self._wakeup.notify)
                 await self._tasks.close()
                 if revoking is not None:
                     await asyncio.wait([revoking])
+
+    def _positions_at_close(self, has_revoked: bool) -> dict[_Owned, int]:
+        positions = self._automatic(self._owned.values())
+        if not self.options.has_on_revoked:
+            return positions
+        # The program may buffer records until `on_revoked`, and another task may read during it.
+        flushed = self._last_positions if has_revoked else {}
+        return {
+            owned: min(position, flushed[owned])
+            for owned, position in positions.items()
+            if owned in flushed
+        }
 
     # -- topics of prefixes --------------------------------------------------------------------
 
@@ -540,6 +581,9 @@ class Member(Generic[V]):
         if self._rebalance is not None:
             self.step_at_s = -inf
             return self._rebalance
+        if self._outage is not None:
+            outage, self._outage = self._outage, None
+            raise outage
         if self._wakeup.budget.has_surplus:
             for reader in self._rotation.paused_readers():
                 owned = self._owned[TopicPartition(reader.topic, reader.partition)]
@@ -560,7 +604,7 @@ class Member(Generic[V]):
         if not all(each.reader.is_finished for each in owned):
             return False
         # Two members that commit only after their loops must not wait for each other.
-        commits_later = self.options.auto_commit_s is None and any(
+        commits_later = not self.commits_automatically and any(
             each.is_uncommitted for each in owned
         )
         remaining = ends.without_other_owner if commits_later else ends.unfinished
@@ -657,13 +701,17 @@ class Member(Generic[V]):
         self._services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
         if topic is None and partition is not None:
             raise InvalidArgument(f"partition {partition} needs a topic: pass `topic` too")
-        if not (topic is None or topic in self._finder.names or self._finder.matches(topic)):
-            raise InvalidArgument(f"this consumer does not read topic {topic!r}")
+        if topic is not None:
+            self._check_topic(topic)
         for place, owned in self._owned.items():
             if topic in (None, place.topic) and partition in (None, place.partition):
                 owned.reader.account.set_paused(is_paused)
         self._wakeup.head_start.end()
         self._notify()
+
+    def _check_topic(self, topic: str) -> None:
+        if not (topic in self._finder.names or self._finder.matches(topic)):
+            raise InvalidArgument(f"this consumer does not read topic {topic!r}")
 
     # -- positions -----------------------------------------------------------------------------
 
@@ -679,7 +727,7 @@ class Member(Generic[V]):
 
     def _automatic(self, partitions: Iterable[_Owned]) -> dict[_Owned, int]:
         """The positions of an automatic commit."""
-        if self.options.auto_commit_s is None:
+        if not self.commits_automatically:
             return {}
         return {each: each.reader.processed_offset for each in partitions}
 
@@ -726,11 +774,34 @@ class Member(Generic[V]):
         try:
             if self._lost or self._lease is None:
                 raise AssignmentLost(self.group)
+            if self._has_unfinished and outputs is None:  # a call from the last `on_revoked`
+                owned = self._owned.values()
+                return await self._store({each: each.reader.processed_offset for each in owned})
             self.mark_processed()
             positions = {each: each.reader.next_offset for each in self._owned.values()}
             return await self._store(positions, (), outputs)
         finally:
             self.known_generation = self.generation
+
+    async def commit_offsets(
+        self, offsets: Mapping[str, Mapping[int, int]]
+    ) -> dict[TopicPartition, int]:
+        """Move the group forward to ``offsets``, by topic and partition. This ends automatic
+        commits, which would pass the records that the program has not named."""
+        for topic in offsets:
+            self._check_topic(topic)
+        self.commits_automatically = False
+        await self.open()
+        if self._lost or self._lease is None:
+            raise AssignmentLost(self.group)
+        positions = {}
+        for topic, in_topic in offsets.items():
+            for partition, offset in in_topic.items():
+                owned = self._owned.get(TopicPartition(topic, partition))
+                # After a rebalance or a seek, the record may be delivered again.
+                if owned is not None and owned.committed < offset <= owned.reader.next_offset:
+                    positions[owned] = max(owned.reader.skip_removed(offset), owned.requested)
+        return await self._store(positions)
 
     async def _store(
         self,
@@ -747,6 +818,8 @@ class Member(Generic[V]):
         lease = self._lease
         if lease is None or not (positions or released or outputs):
             return {}
+        for owned, position in positions.items():
+            owned.requested = position
         storing = self._tasks.start(self._try(lease, positions, released, outputs), self.group)
         self._storing = storing
         await asyncio.wait([storing])
