@@ -117,7 +117,7 @@ class SyncRecordSource(Generic[V]):
         return batch
 
     def getmany(
-        self, timeout_s: float = 0.0, max_records: int | None = None
+        self, timeout_s: float = 0.0, *, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
         """Return up to ``max_records`` records of one partition that have arrived; an empty list if
         there is none in time. The list ends before an undecodable record, for which the next call

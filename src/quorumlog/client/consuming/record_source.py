@@ -215,7 +215,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         return part
 
     async def getmany(
-        self, timeout_s: float = 0.0, max_records: int | None = None
+        self, timeout_s: float = 0.0, *, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
         """Return up to ``max_records`` records of one partition that have arrived; an empty list if
         there is none in time. The list ends before an undecodable record, for which the next call
