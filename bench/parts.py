@@ -14,6 +14,7 @@ from bench.directory import measure_directory
 from bench.embedded_log import measure_embedded_log
 from bench.eventstore import measure_eventstore
 from bench.figures import Figure, Scale
+from bench.handlers import measure_handlers
 from bench.loads.measure import measure_loads
 from bench.mixed.measure import measure_mixed
 from bench.partitions import measure_partitions
@@ -64,7 +65,11 @@ PUBLISHED: Final[dict[str, Measure]] = {
 }
 """In the order of their importance."""
 
-PARTS: Final[dict[str, Measure]] = {**PUBLISHED, "soak": measure_soak}
+PARTS: Final[dict[str, Measure]] = {
+    **PUBLISHED,
+    "handlers": _table_of(measure_handlers),
+    "soak": measure_soak,
+}
 
 
 def run_part(part: str, scale: Scale, publishes: bool) -> None:

@@ -159,6 +159,7 @@ LEFT_OUT: Final = {
 DIFFERENT: Final = {
     "Election.run",
     "SyncGroupConsumer.close",
+    "SyncGroupConsumer.work",
     "SyncProducer.abort",
     "SyncProducer.produce",
     "SyncProducer.send_many",

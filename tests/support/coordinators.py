@@ -102,12 +102,14 @@ def in_cluster(test: Test, size: int = 3) -> None:
 
 
 def on_nodes(size: int) -> Callable[[Test], Callable[[], None]]:
-    """Make a test of ``async def test(cluster, client)``."""
+    """Make a test of ``async def test(cluster, client)``. Pytest passes further parameters."""
 
     def decorate(test: Test) -> Callable[[], None]:
-        def run() -> None:  # pytest cannot put a mark on a lambda
-            in_cluster(test, size)
+        def run(**arguments: Any) -> None:
+            in_cluster(partial(test, **arguments), size)
 
+        further = list(inspect.signature(test).parameters.values())[2:]
+        run.__signature__ = inspect.Signature(further)  # type: ignore[attr-defined]
         return run
 
     return decorate

@@ -1,4 +1,4 @@
-"""``quorumlog work``: a queue consumer that calls a function of the user for each record.
+"""``quorumlog work``: a consumer that calls a function of the user for each record.
 
 The client does the work with the queue. This module imports the function (the *handler*), and runs
 it in tasks if it is ``async def``, and otherwise in threads. The process has to stop even if a
@@ -17,11 +17,12 @@ import io
 import logging
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.cli import handlers
@@ -37,12 +38,14 @@ from quorumlog.cli.output import print_error
 from quorumlog.cli.positions import parse_start
 from quorumlog.cli.stopping import LEAVE_S, run_with_handlers, stopped_by_signals
 from quorumlog.codec import JSON
+from quorumlog.errors import QuorumlogError
+from quorumlog.handlers.defaults import DEFAULT_BATCH_WAIT_S, DEFAULT_RECORD_GRACE_S
 from quorumlog.runtime import callables
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.groups.job_runner import WorkOptions
+    from quorumlog.handlers.options import WorkOptions
 
 _EXIT_S: Final = 2.0
 """After the command, the process waits this long for threads that the user's code has left."""
@@ -50,17 +53,42 @@ _SWITCH_S: Final = 0.001
 """Python's interval for switching between threads while the process stops."""
 _CLEAN_UP_S: Final = 2.0
 """The part of ``LEAVE_S`` that a cancelled handler gets. Its job is then given back anyway."""
+_UNSUITED: Final = {
+    "group": ("batch_size", "batch_wait_s", "dead_letter_topic", "no_follow"),
+    "consumer_group": (),
+    "checkpoint": ("ttl_s", "events"),
+}
+"""The options that each kind of consumer refuses."""
 
 
 @click.command()
 @click.argument("name", metavar="MODULE:HANDLER")
 @click.option("--topic", required=True, metavar="TOPIC", help="Topic to consume.")
+@click.option("--group", metavar="GROUP", help="Name of the queue.")
+@click.option("--consumer-group", metavar="GROUP", help="Join this consumer group instead.")
 @click.option(
-    "--group",
-    required=True,
-    metavar="GROUP",
-    help="Name of the queue.",
+    "--checkpoint", metavar="NAME", help="Read all partitions from this checkpoint instead."
 )
+@click.option(
+    "--batch-size",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Call the handler with lists of up to N records. Not for queues.",
+)
+@click.option(
+    "--batch-wait",
+    "batch_wait_s",
+    type=Seconds(0),
+    default=DEFAULT_BATCH_WAIT_S,
+    show_default=True,
+    help="Wait this long for a batch to fill.",
+)
+@click.option(
+    "--dead-letter-topic",
+    metavar="TOPIC",
+    help="Append failed records here, and continue. Not for queues.",
+)
+@click.option("--no-follow", is_flag=True, help="Exit at the end of the topic. Not for queues.")
 @click.option(
     "--concurrency",
     type=click.IntRange(1, 10_000),
@@ -75,7 +103,8 @@ _CLEAN_UP_S: Final = 2.0
     default=5,
     show_default=True,
     metavar="N",
-    help="Move a record to the dead-letter queue after N deliveries.",
+    help="Move a record to the dead-letter queue after N deliveries. Without a queue, the "
+    "default is 1.",
 )
 @click.option("--ordered", is_flag=True, help="Process the records of each key one after another.")
 @click.option(
@@ -106,7 +135,8 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0),
     default=25.0,
     show_default=True,
-    help="Wait this long for the handlers after a signal, and then release their jobs.",
+    help="Wait this long for the handlers after a signal, and then release their jobs. Without a "
+    "queue, the default is 20.",
 )
 @click.option(
     "--ttl",
@@ -159,17 +189,21 @@ def work(
     settings: str | None,
     **options: Any,
 ) -> None:
-    """Call a Python function for each record of a work queue.
+    """Call a Python function for each record of a queue, group or checkpoint.
 
     MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
     job. An `async def` handler runs in the event loop, and a synchronous one in threads. The job is
     accepted when the handler returns, and retried if it raises an exception or calls `sys.exit`.
 
+    With `--consumer-group` or `--checkpoint`, HANDLER gets a record, and each key keeps its order.
+    Without `--dead-letter-topic`, a record that fails its last attempt ends the command with 1.
+
     On SIGTERM or Ctrl-C, running handlers finish and the command exits with 0. An attempt that is
     cancelled after `--grace` does not count. A second signal exits at once.
     """
-    from quorumlog.client.groups.job_runner import WorkOptions
+    from quorumlog.handlers.options import WorkOptions
 
+    of_records = _record_options(options)
     events = options.pop("events")
     subject_keys = options.pop("subject_keys")
     _check_decoding(json_values, codec, events, subject_keys)
@@ -197,7 +231,9 @@ def work(
         of_store = {"types": handlers.import_event_types(events), "subject_keys": subject_keys}
     # With `survives`, `sys.exit` in a handler does not end the work. Otherwise one record could end
     # all consumers of the queue.
-    consumer = _QueueConsumer(context, WorkOptions(**of_work, survives=True), options, of_store)
+    consumer = _Worker(
+        context, WorkOptions(**of_work, survives=True), options, of_store, of_records
+    )
     if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
         from quorumlog.node.main import configure_logging
 
@@ -210,6 +246,34 @@ def work(
         consumer.run_tasks(handler)
     else:
         consumer.run_threads(handler)
+
+
+def _record_options(options: dict[str, Any]) -> dict[str, Any] | None:
+    """Remove the options that queues lack from ``options``, and return them. None for a queue."""
+    command = click.get_current_context()
+    given = {
+        each.name: each.opts[0]
+        for each in command.command.params
+        if each.name and command.get_parameter_source(each.name) is not ParameterSource.DEFAULT
+    }
+    kinds = [name for name in _UNSUITED if name in given]
+    if len(kinds) != 1:
+        raise click.UsageError("pass one of --group, --consumer-group and --checkpoint")
+    (kind,) = kinds
+    for name in _UNSUITED[kind]:
+        if name in given:
+            raise click.UsageError(f"{given[name]} and {given[kind]} exclude each other")
+    if "events" in given and "no_follow" in given:
+        raise click.UsageError("--events and --no-follow exclude each other")
+    of_records = {name: options.pop(name) for name in (*_UNSUITED["group"], "checkpoint")}
+    consumer_group = options.pop("consumer_group")
+    if kind == "group":
+        return None
+    options["group"] = consumer_group
+    if "grace_s" not in given:
+        options["grace_s"] = DEFAULT_RECORD_GRACE_S
+    of_records["max_attempts"] = options["max_attempts"] if "max_attempts" in given else 1
+    return of_records
 
 
 def _check_decoding(
@@ -225,19 +289,21 @@ def _check_decoding(
 
 
 @dataclass(frozen=True, slots=True)
-class _QueueConsumer:
+class _Worker:
     """The consumer that the command runs, with its options sorted by the call that takes them.
 
     Attributes:
         of_work: for ``Queue.work``.
         of_queue: for ``client.queue``.
         of_store: for ``client.event_store``. None without ``--events``.
+        of_records: for a consumer group or a checkpoint. None for a queue.
     """
 
     context: CliContext
     of_work: "WorkOptions"
     of_queue: dict[str, Any]
     of_store: dict[str, Any] | None
+    of_records: dict[str, Any] | None
 
     def run_tasks(self, handler: handlers.Handler) -> None:
         """Run an ``async def`` handler in a new event loop, until a signal stops the work."""
@@ -245,6 +311,14 @@ class _QueueConsumer:
         from quorumlog.runtime.logger import get_logger
 
         is_working = False
+
+        async def work(consumer: Any, stop: asyncio.Event) -> None:
+            if self.of_records is None:
+                return await work_in_tasks(consumer, handler, self.of_work, stop)
+            with self._record_work(self.of_records) as arguments:
+                await consumer.work(
+                    handler, stop=stop, timeout_s=self.of_work.timeout_s, **arguments
+                )
 
         async def main() -> None:
             nonlocal is_working
@@ -261,16 +335,18 @@ class _QueueConsumer:
             with self._signals(lambda: loop.call_soon_threadsafe(begin_to_stop)):
                 async with (
                     new_client(self.context) as client,
-                    self._queue(client) as queue,
+                    self._consumer(client) as consumer,
                 ):
                     self._log("worker_started")
                     is_working = True
-                    with suppress(TimeoutError):
-                        try:
-                            async with limit:
-                                await work_in_tasks(queue, handler, self.of_work, stop)
-                        finally:
-                            is_working = False
+                    try:
+                        async with limit:
+                            await work(consumer, stop)
+                    except TimeoutError:
+                        if not limit.expired():
+                            raise
+                    finally:
+                        is_working = False
 
         def on_exit(error: BaseException) -> None:
             """Handle SystemExit or KeyboardInterrupt of any task. The loop continues unless this
@@ -289,10 +365,48 @@ class _QueueConsumer:
         with (
             self._signals(stop.set),
             new_sync_client(self.context) as client,
-            self._queue(client) as queue,
+            self._consumer(client) as consumer,
         ):
             self._log("worker_started")
-            work_in_threads(queue, handler, self.of_work, stop)
+            if self.of_records is None:
+                return work_in_threads(consumer, handler, self.of_work, stop)
+            with self._record_work(self.of_records) as arguments:
+                consumer.work(handler, stop=stop, **arguments)
+
+    @contextmanager
+    def _record_work(self, of_records: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        """Yield the arguments of a consumer's ``work``, and report the error of its handler."""
+        from quorumlog.runtime.logger import get_logger
+
+        shared = "concurrency", "retry_delay_s", "max_retry_delay_s", "grace_s", "log_messages"
+        own = "batch_size", "batch_wait_s", "dead_letter_topic", "max_attempts"
+        arguments = {name: getattr(self.of_work, name) for name in shared}
+        try:
+            yield arguments | {name: of_records[name] for name in own}
+        except QuorumlogError:
+            raise
+        except (Exception, SystemExit) as error:
+            describe = self.of_work.describe
+            get_logger(__name__).error(
+                "handler_failed", error="", exc_info=error, describe=describe
+            )
+            raise click.ClickException(
+                f"the handler has failed with {describe(error)}: the next run begins at that record"
+            ) from None
+
+    def _consumer(self, client: "Client | AsyncClient") -> Any:
+        if self.of_records is None:
+            return self._queue(client)
+        given = self.of_queue
+        topic, group, ttl_s = given["topic"], given["group"], given["ttl_s"]
+        if self.of_store is not None:
+            store = client.event_store(topic, **self.of_store)
+            return store.group_consumer(group, start=given["start"], ttl_s=ttl_s)
+        reading = {name: given[name] for name in ("start", "codec")}
+        reading["follow"] = not self.of_records["no_follow"]
+        if group is None:
+            return client.consumer(topic, checkpoint=self.of_records["checkpoint"], **reading)
+        return client.group_consumer(topic, group, ttl_s=ttl_s, **reading)
 
     def _queue(self, client: "Client | AsyncClient") -> Any:
         if self.of_store is None:

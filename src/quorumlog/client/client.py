@@ -38,7 +38,7 @@ from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.errors import ConfigError, InvalidArgument, UnknownTopic
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
@@ -848,8 +848,16 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             self._nodes.affinity,
             lambda closed: self._consumers.pop(closed, None),
         )
+        consumer._services = self._reader_services  # the constructor has a released signature
         self._consumers[consumer] = None
         return consumer
+
+    async def _dead_letter_producer(self, topic: str) -> "Producer[bytes]":
+        try:  # first, because the caller may lack the permission to create topics
+            await self._leader_calls.identify(topic, self._request_timeout_s)
+        except UnknownTopic:
+            await self.create_topic(topic, exist_ok=True)
+        return self.producer(topic)
 
     def _consume(
         self,

@@ -2,7 +2,8 @@
 
 An offset that is committed before the outputs of its record are acknowledged loses them in a crash.
 So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then checks that
-``lost_count`` has not grown.
+``lost_count`` has not grown. ``work`` knows the outputs of each record, and waits only for these
+(``handlers/outputs.py``).
 """
 
 import asyncio
@@ -10,7 +11,7 @@ from collections import deque
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
 from quorumlog.client.defaults import LAST_DELIVERY_S
@@ -56,9 +57,11 @@ class Failure:
         record_count: int,
         error: QuorumlogError,
         is_shared: bool,
+        producer: OpenProducer,
     ) -> None:
         """``is_shared``: the library reads the future too, for a thread or a span."""
         self.future = future
+        self.producer = producer
         self.record_count = record_count
         self.error = error
         self._is_shared = is_shared
@@ -105,7 +108,9 @@ class Losses:
         """Whether nothing is lost, or waits to be counted. Any thread may read this."""
         return not (self._lost_count or self._uncounted)
 
-    def note_lost(self, record_count: int, error: QuorumlogError) -> None:
+    def note_lost(
+        self, record_count: int, error: QuorumlogError, producer: OpenProducer | None = None
+    ) -> None:
         self._lost_count += record_count
         self._last_error = error
 
@@ -122,7 +127,7 @@ class Losses:
         while len(self._uncounted) > remaining:
             failure = self._uncounted.popleft()
             if not failure.was_retrieved and failure.future not in self.watched:
-                self.note_lost(failure.record_count, failure.error)
+                self.note_lost(failure.record_count, failure.error, failure.producer)
 
 
 class OutputBarrier(Losses):
@@ -138,6 +143,32 @@ class OutputBarrier(Losses):
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""
         self._close_deadline_s: float | None = None
+        self._unflushed: dict[OpenProducer | None, int] = {}
+        """``lost_count`` after each producer's last loss, unless ``flush`` has raised since. None
+        stands for those that cannot flush any more."""
+
+    def note_lost(
+        self, record_count: int, error: QuorumlogError, producer: OpenProducer | None = None
+    ) -> None:
+        super().note_lost(record_count, error)
+        self._unflushed[producer] = self._lost_count
+        for closed in self._unflushed.keys() - self.producers.keys() - {None}:
+            self._unflushed[None] = max(self._unflushed.pop(closed), self._unflushed.get(None, 0))
+
+    def note_flushed(self, producer: OpenProducer) -> None:
+        """``flush`` tells the program of the losses of ``producer``."""
+        self._count_down_to(0)
+        self._unflushed.pop(producer, None)
+
+    def skip_flushed(self, known_count: int) -> int:
+        """Return ``lost_count`` if ``flush`` has raised all losses since it was ``known_count``,
+        and otherwise ``known_count``.
+
+        This is for commits that the program asks for. An automatic one cannot know whether the
+        program has caught the error, or is ending because of it.
+        """
+        has_others = max(self._unflushed.values(), default=0) > known_count
+        return known_count if has_others else self._lost_count
 
     async def settled(self) -> None:
         """Send all accepted records now, and wait until each is acknowledged or has failed.
@@ -167,3 +198,17 @@ class OutputBarrier(Losses):
         with suppress(IndexError):
             while True:
                 warn_of_loss(self.reports.popleft(), may_raise=may_raise)
+
+
+class OutputsSince(NamedTuple):
+    """The outputs of a whole client, since its ``lost_count`` was ``known_count``."""
+
+    barrier: OutputBarrier
+    known_count: int
+
+    async def first_loss(self) -> QuorumlogError | None:
+        """Wait for them, and return an error if one has failed unnoticed."""
+        barrier = self.barrier
+        await barrier.settled()
+        has_lost = barrier.lost_count > barrier.skip_flushed(self.known_count)
+        return barrier.last_error if has_lost else None

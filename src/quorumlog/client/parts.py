@@ -10,6 +10,7 @@ such as ``create_topic`` come from the first two.
 
 import asyncio
 import random
+from abc import abstractmethod
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from quorumlog.client.producing.accumulator import ProducerIdentity
     from quorumlog.client.producing.conditional import ConditionalAppends
     from quorumlog.client.producing.partition_sender import SenderServices
+    from quorumlog.client.producing.producer import Producer
     from quorumlog.client.renewer import Renewer
     from quorumlog.client.tables import TableCalls
 
@@ -164,8 +166,18 @@ class ClientParts(KeepsFormerNames, QuotaClient):
 
         tails = TailLinks(self._nodes, self._tasks)
         return ReaderServices(
-            self._nodes, self._routes, self._leader_calls, tails, self._rng, self._outputs
+            self._nodes,
+            self._routes,
+            self._leader_calls,
+            tails,
+            self._rng,
+            self._outputs,
+            self._dead_letter_producer,
         )
+
+    @abstractmethod
+    async def _dead_letter_producer(self, topic: str) -> "Producer[bytes]":
+        """Return a producer for ``topic``, which this creates unless it exists."""
 
     @part
     def _feeds(self) -> "Feeds":

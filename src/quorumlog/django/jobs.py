@@ -14,7 +14,7 @@ from typing import Any
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django import db
 
-from quorumlog.client.groups.async_handlers import awaiting
+from quorumlog.handlers.coroutines import awaiting
 from quorumlog.runtime import affinity, callables
 
 

@@ -52,6 +52,7 @@ class Inbox:
 
     Attributes:
         records: the records that have to be decrypted.
+        held_at: the position of the last commit, while ``work`` reads ahead.
     """
 
     def __init__(self, chosen: EventFilter, start: int) -> None:
@@ -59,10 +60,17 @@ class Inbox:
         self.page = EventPage((), start, is_caught_up=False)
         self.records: Sequence[VersionedRecord] = ()
         self._records_end = start
+        self.held_at: int | None = None
 
     @property
     def position(self) -> int:
         """All events before this position were returned, or are not wanted."""
+        held_at = self.held_at
+        return self.read_position if held_at is None else held_at
+
+    @property
+    def read_position(self) -> int:
+        """The position of the next item in the cursor."""
         page = self.page
         index = page.position.returned
         return page.items[index].position if index < page.end else page.next_offset
@@ -85,6 +93,12 @@ class Inbox:
     def add_events(self, events: Sequence[Event]) -> None:
         """Take the events of ``records``."""
         self.page, self.records = EventPage(events, self._records_end, self.page.is_caught_up), ()
+
+    def put_back(self, events: Sequence[Event]) -> None:
+        """At the end of ``work``: return ``events`` again, before all others."""
+        page = self.page
+        items = [*events, *page.items[page.position.returned :]]
+        self.page, self.held_at = EventPage(items, page.next_offset, page.is_caught_up), None
 
     def skip_to(self, offset: int) -> None:
         """Take the offset of the reader after a read that found no events. It may have passed

@@ -1,14 +1,23 @@
 """The subscriptions of :class:`quorumlog.EventStore` and :class:`quorumlog.AsyncEventStore`."""
 
+import asyncio
+import threading
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from types import TracebackType
+from typing import Any
 
 from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
 from quorumlog.eventstore.selection import EventFilter
+from quorumlog.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.runtime.pacer import Pacer
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
@@ -37,6 +46,51 @@ class Subscription:
     def position(self) -> int:
         """Where to continue: all events before this position were returned, or are not wanted."""
         return self._inbox.position
+
+    def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        follow: bool = True,
+        on_commit: Callable[[int], object] | None = None,
+        on_dead_letter: Callable[[Event, BaseException], object] | None = None,
+        stop: threading.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
+        set. The events of a stream keep their order. ``CaughtUp`` is skipped.
+
+        ``position`` never passes an unfinished event, also if the handler's exception is raised
+        here. ``GroupConsumer.work`` describes the other arguments.
+
+        Args:
+            follow: wait for new events. Otherwise return at the end of the store.
+            on_commit: gets ``position`` for saving if it has moved, each second and at the end.
+            on_dead_letter: gets an event and its last error. When it returns, the work continues.
+        """
+        from quorumlog.eventstore.subscription_work import EventOptions, work_blocking
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            None,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        of_events = EventOptions(follow, on_commit, on_dead_letter)
+        work_blocking(self._cursor, self._inbox, self._fill, handler, options, of_events, stop)
 
     def next_batch(self, timeout_s: float | None = None) -> Sequence[Item]:
         """All items that are ready, for programs that save the position once for many events. Wait
@@ -70,7 +124,7 @@ class Subscription:
             if inbox.records:
                 inbox.add_events(self._events_of(inbox.records))
                 continue
-            reader._rewind(inbox.position)
+            reader._rewind(inbox.read_position)
             try:
                 records = reader.read(wait=inbox.page.is_caught_up, timeout_s=timeout_s)
             except Closed:
@@ -135,6 +189,58 @@ class AsyncSubscription:
         if self._opened is None:
             raise Closed("the subscription has not begun: use `async with`, or read an item")
         return self._opened[1].position
+
+    async def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        follow: bool = True,
+        on_commit: Callable[[int], object] | None = None,
+        on_dead_letter: Callable[[Event, BaseException], object] | None = None,
+        timeout_s: float | None = None,
+        stop: asyncio.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
+        set. The events of a stream keep their order. ``CaughtUp`` is skipped.
+
+        ``position`` never passes an unfinished event, also if the handler's exception is raised
+        here. ``GroupConsumer.work`` describes the other arguments.
+
+        Args:
+            follow: wait for new events. Otherwise return at the end of the store.
+            on_commit: gets ``position`` for saving if it has moved, each second and at the end.
+            on_dead_letter: gets an event and its last error. When it returns, the work continues.
+        """
+        from quorumlog.eventstore.subscription_work import EventOptions, EventSource
+        from quorumlog.handlers.drivers import work_in_tasks
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            timeout_s,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        of_events = EventOptions(follow, on_commit, on_dead_letter)
+        _, inbox = self._opened or await self._open()
+        source = EventSource(self._cursor, inbox, self._fill, of_events)
+        try:
+            await work_in_tasks(source, handler, options, stop)
+        finally:
+            source.restore()
 
     async def next_batch(self, timeout_s: float | None = None) -> Sequence[Item]:
         """All items that are ready, for programs that save the position once for many events. Wait

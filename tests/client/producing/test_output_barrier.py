@@ -73,3 +73,14 @@ def test_error_that_a_thread_takes_from_its_future_is_not_lost():
             taken.result()
         assert outputs.lost_count == 1
         producer.abort()
+
+
+@simulated
+async def test_a_send_that_times_out_is_still_delivered():
+    cluster = HookedCluster()
+    (partition,) = cluster.add_topic("t")
+    async with client_of(cluster) as client, client.producer("t") as producer:
+        await producer.send(b"a", timeout_s=5)
+        with pytest.raises(quorumlog.OutcomeUnknown, match="may still be appended"):
+            await producer.send(b"b", timeout_s=0)
+    assert partition.values() == [b"a", b"b"]

@@ -13,7 +13,8 @@ reject          it becomes a dead letter   the position moves on
 
 import asyncio
 from abc import ABC, abstractmethod
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
@@ -22,10 +23,11 @@ from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import GIVEN_BACK
+from quorumlog.runtime.backoff import delay_after
 
 MAX_RETRY_DELAY_S: Final = 300.0
-_MAX_DOUBLINGS: Final = 40
-"""Without a limit, the power would overflow after about a thousand attempts."""
+_GRACE_S: Final = 86_400.0
+"""A rebalance waits for the handler. At a stop, the subscriber applies ``graceful_timeout``."""
 
 
 class Delivery(ABC):
@@ -42,8 +44,12 @@ class Delivery(ABC):
         self.attempt = attempt
         self.is_settled = False
         self.refusal: ConfigError | None = None
-        doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, _MAX_DOUBLINGS)
-        self.retry_delay_s = max(min(doubled_s, MAX_RETRY_DELAY_S), retry_delay_s)
+        longest_s = max(retry_delay_s, MAX_RETRY_DELAY_S)
+        self.retry_delay_s = delay_after(attempt, retry_delay_s, longest_s)
+
+    def handling(self) -> AbstractContextManager[None]:
+        """Surrounds the handler."""
+        return nullcontext()
 
     @abstractmethod
     async def accept(self) -> None: ...
@@ -63,6 +69,9 @@ class Delivery(ABC):
         """The subscriber stops. The record is delivered again, and this attempt does not count."""
 
 
+Handle = Callable[[Delivery], Awaitable[None]]
+
+
 class Source(ABC):
     """The queue or consumer from which one subscriber reads."""
 
@@ -72,6 +81,11 @@ class Source(ABC):
     @abstractmethod
     async def get(self) -> Delivery:
         """Wait for the next record. A cancelled call loses none."""
+
+    async def serve(self, handle: Handle, stop: asyncio.Event) -> None:
+        """Pass one record after the other to ``handle``, until ``stop`` is set."""
+        while not stop.is_set():
+            await handle(await self.get())
 
     @abstractmethod
     async def close(self) -> None:
@@ -101,6 +115,9 @@ class _JobDelivery(Delivery):
     def __init__(self, job: Job, retry_delay_s: float) -> None:
         super().__init__(job.record, job.attempt, retry_delay_s)
         self._job = job
+
+    def handling(self) -> AbstractContextManager[None]:
+        return self._job._collecting_outputs()
 
     async def accept(self) -> None:
         await self._job.accept()
@@ -142,18 +159,24 @@ class LogSource(Source):
     async def get(self) -> Delivery:
         last = self._last
         if last is not None and last.again_at_s is not None:
-            await asyncio.sleep(last.again_at_s - asyncio.get_running_loop().time())
+            await self._wait_for_retry(last)
             record = last.record
             # The next owner of a lost partition begins at or before this record.
             with suppress(AssignmentLost, InvalidArgument):
                 await self._consumer.seek(record.topic, record.partition, record.offset)
-            self._released[record.partition] = record.offset, last.attempt
         self._last = None
-        record = await anext(self._consumer)
+        self._last = self._delivery_of(await anext(self._consumer))
+        return self._last
+
+    def _delivery_of(self, record: ConsumedRecord) -> "_LogDelivery":
         offset, attempts = self._released.pop(record.partition, (None, 0))
         attempt = attempts + 1 if offset == record.offset else 1
-        self._last = _LogDelivery(self, record, attempt, self._retry_delay_s)
-        return self._last
+        return _LogDelivery(self, record, attempt, self._retry_delay_s)
+
+    async def _wait_for_retry(self, delivery: "_LogDelivery") -> None:
+        if delivery.again_at_s is not None:
+            await asyncio.sleep(delivery.again_at_s - asyncio.get_running_loop().time())
+            self._released[delivery.record.partition] = delivery.record.offset, delivery.attempt
 
     async def commit(self, delivery: "_LogDelivery") -> None:
         # A commit covers all records that were returned, so a late one would cover a later record.
@@ -161,13 +184,33 @@ class LogSource(Source):
             await self._consumer.commit()
 
     async def close(self) -> None:
-        is_finished = self._last is not None and self._last.is_finished
-        try:
-            if is_finished and isinstance(self._consumer, GroupConsumer) and not self._commits_each:
-                await self._consumer.commit()
-        finally:
-            # As after an exception, so that closing does not count the last record as processed.
-            await self._consumer.__aexit__(asyncio.CancelledError, None, None)
+        # As after an exception, so that closing does not count the last record as processed.
+        await self._consumer.__aexit__(asyncio.CancelledError, None, None)
+
+
+class GroupSource(LogSource):
+    """A member of a group whose records are finished when their handlers end. It uses ``work``."""
+
+    def __init__(self, consumer: GroupConsumer, retry_delay_s: float) -> None:
+        super().__init__(consumer, retry_delay_s, commits_each=False)
+
+    async def serve(self, handle: Handle, stop: asyncio.Event) -> None:
+        async def finish(record: ConsumedRecord) -> None:
+            delivery = self._delivery_of(record)
+            await handle(delivery)
+            if not delivery.is_finished:
+                raise _Unfinished(delivery)
+
+        while not stop.is_set():
+            try:
+                await self._consumer.work(finish, stop=stop, grace_s=_GRACE_S)
+            except _Unfinished as unfinished:
+                if not stop.is_set():
+                    await self._wait_for_retry(*unfinished.args)
+
+
+class _Unfinished(Exception):
+    """Ends ``work`` before the present record."""
 
 
 class _LogDelivery(Delivery):

@@ -35,7 +35,7 @@ from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.message import QuorumlogMessage
 from quorumlog_faststream.publisher import ReplyPublisher
-from quorumlog_faststream.sources import Delivery, LogSource, QueueSource, Source
+from quorumlog_faststream.sources import Delivery, GroupSource, LogSource, QueueSource, Source
 from quorumlog_faststream.specification import SubscriberDocument
 
 Start = Literal["earliest", "latest"] | datetime
@@ -193,7 +193,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             auto_commit_s=None if commits_each else options.auto_commit_s,
             ttl_s=options.ttl_s,
         )
-        return LogSource(member, options.retry_delay_s, commits_each)
+        if commits_each:
+            return LogSource(member, options.retry_delay_s, commits_each=True)
+        return GroupSource(member, options.retry_delay_s)
 
     async def _close(self) -> None:
         source, self._source = self._source, None
@@ -237,8 +239,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
 
     async def _work(self, source: Source) -> None:
         task = cast("asyncio.Task[None]", asyncio.current_task())
-        while not self._stopping.is_set():
-            delivery = await source.get()
+
+        async def handle(delivery: Delivery) -> None:
+            caller = cast("asyncio.Task[None]", asyncio.current_task())
             self._busy.add(task)
             # In a task of its own, so that its context variables do not reach the next record.
             handling = asyncio.create_task(self._handle(delivery))
@@ -246,7 +249,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             try:
                 await handling
             except asyncio.CancelledError:
-                if task.cancelling():
+                if caller.cancelling():
                     delivery.give_back()
                     raise
                 await self._release(delivery, "CancelledError")  # the handler has caused it
@@ -255,6 +258,8 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                 self._handling.discard(handling)
                 self._connection.hooks.handled(self.reader, delivery.record)
 
+        await source.serve(handle, self._stopping)
+
     async def _handle(self, delivery: Delivery) -> None:
         """Let FastStream handle one record, and give the record an outcome if FastStream
         has not."""
@@ -262,7 +267,8 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             return delivery.give_back()
         handlers.DELIVERY.set(delivery)
         try:
-            await self.consume(delivery)
+            with delivery.handling():
+                await self.consume(delivery)
         except (asyncio.CancelledError, KeyboardInterrupt):
             raise
         except BaseException as error:  # FastStream has caught all others

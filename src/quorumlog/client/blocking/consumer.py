@@ -27,6 +27,12 @@ from quorumlog.client.consuming.record_source import (
 from quorumlog.client.consuming.rotation import FillFactor
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, WrongContext
+from quorumlog.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.checks import number_of_seconds
 from quorumlog.types import Start, V
@@ -130,6 +136,44 @@ class SyncRecordSource(Generic[V]):
             if not self._wait(wait_s):
                 return []
         return records
+
+    def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        dead_letter_topic: str | None = None,
+        stop: threading.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each record, and move the checkpoint past those that are finished.
+
+        ``SyncGroupConsumer.work`` describes the arguments. After the call, the position of each
+        partition is its first unfinished record, also without a checkpoint.
+        """
+        from quorumlog.client.consuming.work import CheckpointSource
+        from quorumlog.handlers.drivers import work_in_threads
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            None,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        source = CheckpointSource(self._source, dead_letter_topic)
+        work_in_threads(source, handler, options, stop, self._background)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.

@@ -10,7 +10,7 @@ handler could run (``runtime/cursor.py``).
 """
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -28,6 +28,12 @@ from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
+from quorumlog.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start, V
@@ -182,6 +188,63 @@ class SyncGroupConsumer(Generic[V]):
         if not self._step(seconds("timeout_s", timeout_s), max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
+
+    def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        dead_letter_topic: str | None = None,
+        stop: threading.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each record, and commit those that are finished. Return after
+        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
+
+        A record is finished when its handler has returned, and what that has produced is
+        acknowledged. By default, an exception ends the work and is raised here. The consumer then
+        continues at the first unfinished record of each partition, and so does the next run.
+
+        Args:
+            concurrency: the number of handlers that run at once. Records with the same key in a
+                partition keep their order. With 1, the handler runs in the calling thread.
+            batch_size: call the handler with a list of up to this many records.
+            batch_wait_s: how long a batch waits for more records.
+            max_attempts: the number of calls for a record. Failures of the cluster do not count.
+            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
+                up to ``max_retry_delay_s``.
+            dead_letter_topic: append a record here and continue, after its last attempt, after
+                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
+            grace_s: how long a stop or a rebalance waits for handlers. A thread cannot be
+                cancelled, so it may still run afterwards.
+            log_messages: log the messages of all exceptions, although they may quote records.
+        """
+        from quorumlog.client.groups.work import GroupSource
+        from quorumlog.handlers.drivers import work_in_threads
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            None,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        # Handlers that compute would delay the renewals, so a second process must be ready.
+        if (renewer := self._member._services.tables.renewer) is not None:
+            self._background.run(renewer.prepare(options.concurrency))
+        source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
+        work_in_threads(source, handler, options, stop, self._background)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.

@@ -90,6 +90,7 @@ class SyncProducer(Handle, Generic[V]):
         headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
         timestamp: datetime | int | None = None,
+        timeout_s: float | None = None,
     ) -> RecordMetadata:
         """Append one record and wait until it is committed.
 
@@ -99,13 +100,19 @@ class SyncProducer(Handle, Generic[V]):
         Raises:
             RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange: nothing was sent.
             Unavailable: not delivered in time. The record is not in the log.
-            OutcomeUnknown: not acknowledged in time. The record may be in the log.
+            OutcomeUnknown: not acknowledged in time. The record may be in the log. After
+                ``timeout_s``, it may still be sent, until the producer's ``delivery_timeout_s``.
         """
         if timestamp is not None:
             warn_of_seconds(timestamp)
         return self._background.run(
             self._producer.send(
-                value, key=key, headers=headers, partition=partition, timestamp=timestamp
+                value,
+                key=key,
+                headers=headers,
+                partition=partition,
+                timestamp=timestamp,
+                timeout_s=timeout_s,
             )
         )
 

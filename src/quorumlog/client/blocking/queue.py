@@ -10,22 +10,16 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
 from contextvars import copy_context
-from functools import partial
 from typing import Any, Final, Generic, Self
 
-from quorumlog.client.groups.handler_threads import HandlerThreads
-from quorumlog.client.groups.job_runner import (
-    DEFAULT_GRACE_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RETRY_DELAY_S,
-    HANDLER,
-    JobRunner,
-    WorkOptions,
-)
+from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import Delivery, rejected, released
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
+from quorumlog.errors import Closed, QuorumlogError
+from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog.handlers.options import WorkOptions, check_for_threads
+from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import V
@@ -46,8 +40,9 @@ class SyncJob(Delivery[V]):
     def accept(self) -> None:
         """The record is processed, and is not delivered again.
 
-        This first waits for the records that the client's producers have taken. If one of them has
-        failed unnoticed, the job is released instead, and this raises ``AssignmentLost``.
+        This first waits for the records that the client's producers have taken; in ``work``, only
+        for those of its handler. If one of them has failed unnoticed, the job is delivered again
+        instead, and this raises ``AssignmentLost``.
         """
         self._settle_and_wait(ACCEPTED)
 
@@ -214,14 +209,7 @@ def work_in_threads(
     stop: threading.Event | None,
 ) -> None:
     """As ``SyncQueue.work``, with the options that only ``quorumlog work`` has."""
-    callables.check_function(HANDLER, handler)
-    if callables.is_async(handler):
-        raise InvalidArgument(
-            "handler must be a function without `async`: use `AsyncClient` for coroutines"
-        )
-    stop = threading.Event() if stop is None else stop
-    if not hasattr(stop, "wait") or callables.is_async(stop.wait):
-        raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
+    is_set = check_for_threads(handler, stop)
     queue.open()
     background = queue._background
     # Handlers that compute would delay the renewals, so a second process must be ready for them.
@@ -230,7 +218,7 @@ def work_in_threads(
     work = _ThreadWork(queue, handler, options, stop)
     try:
         background.call(work.start)
-        work.wait()
+        work.wait(is_set)
         error = background.run(work.finish())
     except BaseException:
         # Also after Ctrl-C, the handlers get their time to finish.
@@ -250,7 +238,7 @@ class _ThreadWork(Generic[V]):
         queue: SyncQueue[V],
         handler: Callable[[SyncJob[V]], object],
         options: WorkOptions,
-        stop: threading.Event,
+        stop: threading.Event | None,
     ) -> None:
         self._queue = queue
         self._handler = handler
@@ -269,11 +257,8 @@ class _ThreadWork(Generic[V]):
         self._task = self._queue._queue._port.start(self._run())
         self._task.add_done_callback(lambda _: self._running.release())
 
-    def wait(self) -> None:
+    def wait(self, is_set: Callable[[], bool]) -> None:
         """In the calling thread: return when the work has ended, or its event is set."""
-        stop = self._stop
-        # `Event.wait` takes a lock, for which `stop.set()` in a signal handler would wait for ever.
-        is_set = stop.is_set if type(stop) is threading.Event else partial(stop.wait, 0)
         while not is_set() and not self._running.acquire(timeout=_STOP_CHECK_S):
             pass
 

@@ -15,8 +15,10 @@ from weakref import proxy
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.producing.callbacks import OnDelivery, default_callback
+from quorumlog.client.producing.handler_outputs import CallbackOutput
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
+from quorumlog.handlers.outputs import current_outputs
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.scalars import as_bytes, warn_of_seconds
 from quorumlog.types import V
@@ -89,6 +91,10 @@ class RecordInbox(Generic[V]):
         record = producer._ready_record(content, key, headers, partition, timestamp, waiting_bytes)
         if record is not None and waiting_bytes < MAX_WAITING_BYTES:
             entry = [record, key, partition, on_delivery]
+            output = None
+            if (outputs := current_outputs.get()) is not None:
+                output = entry[_CALLBACK] = CallbackOutput(producer, on_delivery)
+                outputs.add(output)
             self._waiting_bytes += len(record)
             try:
                 self._records.append(entry)
@@ -105,6 +111,8 @@ class RecordInbox(Generic[V]):
                 entry.pop(_CALLBACK)
             except IndexError:
                 return None  # the event loop has taken the record
+            if output is not None:
+                output.end(None)  # the call below raises instead
         warn_of_seconds(timestamp)
         return self._background.run(
             producer._add_waiting(content, key, headers, partition, timestamp, on_delivery)

@@ -396,9 +396,26 @@ class Consumer(RecordSource[V]):
     def _positions(self, *, processed: bool = False) -> dict[int, int]:
         """Any thread may call this."""
         return {
-            partition: reader.processed_offset if processed else reader.next_offset
+            partition: self._committable(
+                partition, reader.processed_offset if processed else reader.next_offset
+            )
             for partition, reader in self._readers.copy().items()
         }
+
+    def _committable(self, partition: int, position: int) -> int:
+        window = self._wakeup.window
+        return position if window is None else window.committable((self.topic, partition), position)
+
+    def _reads(self, topic: str) -> bool:
+        return topic == self.topic
+
+    def _return_to_unfinished(self, topic: str, partition: int) -> None:
+        position = self.position(partition)
+        first = self._committable(partition, position)
+        if self._closed:
+            self._readers[partition].position.returned = first
+        elif first < position:
+            self._move(partition, first)
 
     async def seek(self, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition.
@@ -522,6 +539,7 @@ class Consumer(RecordSource[V]):
         """
         self._commits_at_stop = False
         await self.open()
+        self._skip_flushed_outputs()
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)
@@ -548,7 +566,7 @@ class Consumer(RecordSource[V]):
                     f"before record {offset - 1}: commit only records that it has returned"
                 )
             if rewind or offset > self._committed.get(partition, 0):
-                positions[partition] = reader.skip_removed(offset)
+                positions[partition] = self._committable(partition, reader.skip_removed(offset))
         return positions
 
     async def _commit_processed(self, *, has_finished: bool) -> None:
@@ -566,11 +584,8 @@ class Consumer(RecordSource[V]):
                 "this consumer has no checkpoint: pass `checkpoint` to `consumer`"
             )
         self._check_no_stream()
-        outputs = self._services.outputs
-        await outputs.settled()
-        known_count, self._lost_outputs = self._lost_outputs, outputs.lost_count
-        if self._lost_outputs > known_count and outputs.last_error is not None:
-            raise outputs.last_error
+        if self._wakeup.window is None:  # `work` has waited for the outputs of each record
+            await self._wait_for_outputs()
         moved = {
             partition: position
             for partition, position in positions.items()
@@ -583,6 +598,16 @@ class Consumer(RecordSource[V]):
         self._committed.update(committed)
         self._stream_starts.clear()
         return committed
+
+    async def _wait_for_outputs(self) -> None:
+        outputs = self._services.outputs
+        await outputs.settled()
+        known_count, self._lost_outputs = self._lost_outputs, outputs.lost_count
+        if self._lost_outputs > known_count and outputs.last_error is not None:
+            raise outputs.last_error
+
+    def _skip_flushed_outputs(self) -> None:
+        self._lost_outputs = self._services.outputs.skip_flushed(self._lost_outputs)
 
     async def _close(self) -> None:
         if self._services.nodes.affinity.is_unusable:

@@ -255,6 +255,13 @@ class MultiTopicConsumer(RecordSource[V]):
             return []  # it may have been dropped at any time
         return list(self._consumers.values()) if topic is None else [self._of(topic)]
 
+    def _reads(self, topic: str) -> bool:
+        return topic in self._consumers or self._finder.matches(topic)
+
+    def _return_to_unfinished(self, topic: str, partition: int) -> None:
+        if topic in self._consumers:
+            self._consumers[topic]._return_to_unfinished(topic, partition)
+
     def _rewind(self) -> None:
         self._cursor.clear()
         for consumer in self._consumers.values():
@@ -271,6 +278,8 @@ class MultiTopicConsumer(RecordSource[V]):
         """
         self._commits_at_stop = False
         await self.open()
+        for consumer in self._consumers.values():
+            consumer._skip_flushed_outputs()
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)

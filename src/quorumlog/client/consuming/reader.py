@@ -12,10 +12,10 @@ consumer's budget (``budget.py``). At the end it waits on the node's shared stre
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, Generic
+from typing import TYPE_CHECKING, Final, Generic
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
@@ -53,6 +53,9 @@ from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V
 
+if TYPE_CHECKING:
+    from quorumlog.client.producing.producer import Producer
+
 _log = get_logger(__name__)
 
 _METHOD: Final = LOG_SERVICE + "Consume"
@@ -81,6 +84,7 @@ class ReaderServices:
     tails: TailLinks
     rng: random.Random
     outputs: OutputBarrier
+    dead_letter_producer: "Callable[[str], Awaitable[Producer[bytes]]]"
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,12 @@ from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
+from quorumlog.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.runtime import checks
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
@@ -28,6 +34,9 @@ from quorumlog.types import V
 
 if TYPE_CHECKING:
     import pyarrow
+
+    from quorumlog.client.consuming.reader import ReaderServices
+    from quorumlog.handlers.offsets import OffsetWindow
 
 _TAKE_BYTES: Final = 2 * 1024 * 1024
 """An Arrow stream takes up to this much for one change of threads."""
@@ -40,6 +49,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     """
 
     _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
+    _services: "ReaderServices"
     _places: ClassVar[tuple[str, ...]]
     """The Arrow columns that say where a record is from."""
 
@@ -73,6 +83,14 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Return to the positions at which the last Arrow stream began, and begin another one."""
 
     @abstractmethod
+    def _reads(self, topic: str) -> bool:
+        """Whether it reads ``topic``, or would if that existed."""
+
+    @abstractmethod
+    def _return_to_unfinished(self, topic: str, partition: int) -> None:
+        """Continue at the first record that ``work`` has not finished."""
+
+    @abstractmethod
     def _check_open(self) -> None:
         """Raise Closed or WrongContext if the consumer cannot be used."""
 
@@ -87,6 +105,45 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     @abstractmethod
     async def _close(self) -> None:
         """Stop reading, without a commit."""
+
+    async def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        dead_letter_topic: str | None = None,
+        timeout_s: float | None = None,
+        stop: asyncio.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each record, and move the checkpoint past those that are finished.
+
+        ``GroupConsumer.work`` describes the arguments. After the call, the position of each
+        partition is its first unfinished record, also without a checkpoint.
+        """
+        from quorumlog.client.consuming.work import CheckpointSource
+        from quorumlog.handlers.drivers import work_in_tasks
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            timeout_s,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        source = CheckpointSource(self, dead_letter_topic)
+        await work_in_tasks(source, handler, options, stop)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
@@ -370,10 +427,12 @@ class Wakeup:
         head_start: decides which partition gets the first turn, among all readers that this task
             waits for. A *reader* fetches one partition.
         budget: the memory of these readers.
+        window: their records that ``work`` has taken, while it runs.
     """
 
     def __init__(self, max_bytes: int, prefetch_bytes: int) -> None:
         self.budget = Budget(max_bytes, prefetch_bytes, self.notify)
+        self.window: OffsetWindow | None = None
         self.head_start = HeadStart(self.notify)
         self._waiting: asyncio.Future[bool] | None = None
 

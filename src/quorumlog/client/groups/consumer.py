@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import Final, Generic, NamedTuple, Self
+from typing import Any, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -16,31 +16,25 @@ from quorumlog.client.consuming.finished import Finished, offsets_after
 from quorumlog.client.consuming.handling import Ending, Handling
 from quorumlog.client.consuming.record_source import AsyncBatches, in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS
+from quorumlog.client.groups.callbacks import Callback as Callback
+from quorumlog.client.groups.callbacks import Callbacks as Callbacks
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, QuorumlogError, TimedOut
+from quorumlog.handlers.defaults import (
+    DEFAULT_BATCH_WAIT_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RECORD_GRACE_S,
+    DEFAULT_RETRY_DELAY_S,
+)
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
-
-Callback = Callable[[list[TopicPartition]], object]
-
-
-class Callbacks(NamedTuple):
-    """The program's callbacks, with a field for each kind of ``Rebalance``."""
-
-    assigned: Callback | None
-    revoked: Callback | None
-    lost: Callback | None
-
-    def call(self, rebalance: Rebalance) -> object:
-        callback = getattr(self, rebalance.kind)
-        return None if callback is None else callback(list(rebalance.partitions))
 
 
 class GroupTransaction(Outputs):
@@ -227,6 +221,61 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         if not await self._step(timeout_s, max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
+
+    async def work(
+        self,
+        handler: Callable[[Any], object],
+        *,
+        concurrency: int = 1,
+        batch_size: int | None = None,
+        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
+        max_attempts: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        dead_letter_topic: str | None = None,
+        timeout_s: float | None = None,
+        stop: asyncio.Event | None = None,
+        grace_s: float = DEFAULT_RECORD_GRACE_S,
+        log_messages: bool = False,
+    ) -> None:
+        """Call ``handler`` for each record, and commit those that are finished. Return after
+        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
+
+        A record is finished when its handler has returned, and what that has produced is
+        acknowledged. By default, an exception ends the work and is raised here. The consumer then
+        continues at the first unfinished record of each partition, and so does the next run.
+
+        Args:
+            concurrency: the number of handlers that run at once. Records with the same key in a
+                partition keep their order.
+            batch_size: call the handler with a list of up to this many records.
+            batch_wait_s: how long a batch waits for more records.
+            max_attempts: the number of calls for a record. Failures of the cluster do not count.
+            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
+                up to ``max_retry_delay_s``.
+            dead_letter_topic: append a record here and continue, after its last attempt, after
+                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
+            timeout_s: cancel a handler after this time, which is a failed attempt.
+            grace_s: how long a stop or a rebalance waits for handlers. Then they are cancelled.
+            log_messages: log the messages of all exceptions, although they may quote records.
+        """
+        from quorumlog.client.groups.work import GroupSource
+        from quorumlog.handlers.drivers import work_in_tasks
+        from quorumlog.handlers.options import RecordOptions
+
+        options = RecordOptions(
+            concurrency,
+            retry_delay_s,
+            max_retry_delay_s,
+            timeout_s,
+            grace_s,
+            log_messages,
+            batch_size=batch_size,
+            batch_wait_s=batch_wait_s,
+            max_attempts=max_attempts,
+        )
+        source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
+        await work_in_tasks(source, handler, options, stop)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.

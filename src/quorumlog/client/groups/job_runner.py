@@ -22,59 +22,25 @@ of the client. The blocking client uses it too, with a ``handler`` that passes e
 
 import asyncio
 import random
-import traceback
 from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
 from time import perf_counter
 from typing import Any, Final, Generic, cast
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.protocol.job_headers import delay_ms
-from quorumlog.runtime import affinity, checks
-from quorumlog.runtime.backoff import delay_after
-from quorumlog.runtime.logger import error_text, get_logger, text_of
+from quorumlog.handlers.failures import unwrapped, with_message
+from quorumlog.handlers.options import HANDLER, WorkOptions
+from quorumlog.runtime import affinity
+from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.runtime.metrics import Histogram
-from quorumlog.scalars import convert_fields
 from quorumlog.tracing import hooks
 
 _log = get_logger(__name__)
 
-DEFAULT_RETRY_DELAY_S: Final = 1.0
-DEFAULT_MAX_RETRY_DELAY_S: Final = 600.0
 DEFAULT_GRACE_S: Final = 25.0
 """Less than the 30 s after which Kubernetes kills a container."""
-MAX_CONCURRENCY: Final = 10_000
-HANDLER: Final = "the handler"
-
-
-@dataclass(frozen=True, slots=True)
-class WorkOptions:
-    """The arguments of ``Queue.work``, which describes them.
-
-    Attributes:
-        survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work. The
-            command ``quorumlog work`` sets this.
-    """
-
-    concurrency: int
-    retry_delay_s: float
-    max_retry_delay_s: float
-    timeout_s: float | None
-    grace_s: float
-    log_messages: bool
-    survives: bool = False
-
-    def __post_init__(self) -> None:
-        convert_fields(self)
-        checks.number("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
-        delay_ms("retry_delay_s", self.retry_delay_s)
-        delay_ms("max_retry_delay_s", self.max_retry_delay_s)
-        checks.time_limit(self.timeout_s)
-        checks.seconds("grace_s", self.grace_s)
-        checks.flag("log_messages", self.log_messages)
 
 
 class JobRunner(Generic[J]):
@@ -211,7 +177,7 @@ class JobRunner(Generic[J]):
         # If the handler forks, the child returns here too. It must exit, and not take further jobs.
         forks = affinity.forks()
         try:
-            with hooks.tracer.process(job):
+            with hooks.tracer.process(job), job._collecting_outputs():
                 if limit_s is None:
                     result = await self._handler(job)
                 else:
@@ -241,15 +207,14 @@ class JobRunner(Generic[J]):
     def _after_error(self, job: J, raised: BaseException, is_late: bool) -> Outcome:
         """Log the error of a handler, and return the outcome. ``is_late``: its time was over."""
         options = self._options
-        error = raised
-        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-            error = error.exceptions[0]  # as from a task group
+        error = unwrapped(raised)
         if isinstance(error, Reject):
             return rejected(text_of(error))
         is_cancelled = isinstance(error, asyncio.CancelledError)
         if not (is_cancelled and self._is_cutting_off()):
-            describe = _with_message if options.log_messages else _without_records
-            _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
+            _log.warning(
+                "job_failed", job=repr(job), error="", exc_info=raised, describe=options.describe
+            )
         if not (is_cancelled or isinstance(error, Exception) or options.survives):
             self._fail(raised)
         if self._is_cutting_off():
@@ -258,32 +223,9 @@ class JobRunner(Generic[J]):
         # ordinary.
         if isinstance(error, UndecodableValue) and error.record is job.record:
             return rejected(str(error))
-        reason = _with_message(error)
+        reason = with_message(error)
         if is_late:
             reason = f"the handler has not ended within {options.timeout_s:g} s"
         elif isinstance(error, SystemExit):
             reason = f"RuntimeError: the handler has called sys.exit({text_of(error)})"
-        return released(self._delay_s(job.attempt), reason)
-
-    def _delay_s(self, attempt: int) -> float:
-        options = self._options
-        # The jitter keeps jobs that have failed together from coming back together.
-        first_s = options.retry_delay_s * self._rng.uniform(1.0, 1.2)
-        return delay_after(attempt, first_s, options.max_retry_delay_s)
-
-
-def _with_message(error: BaseException) -> str:
-    return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
-
-
-def _without_records(error: BaseException) -> str:
-    """Describe ``error`` for the log, without a message that could quote a record.
-
-    A ``KeyError`` keeps its key if that is a literal of the code, and so no part of a record.
-    """
-    if type(error) is KeyError and len(error.args) == 1 and type(error.args[0]) is str:
-        key = error.args[0]
-        for frame, _ in traceback.walk_tb(error.__traceback__):
-            if any(type(literal) is str and literal == key for literal in frame.f_code.co_consts):
-                return _with_message(error)
-    return error_text(error)
+        return released(options.delay_s(job.attempt, self._rng), reason)

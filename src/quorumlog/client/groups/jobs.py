@@ -6,15 +6,19 @@ A rejected record, or one without attempts left, becomes a *dead letter* in anot
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
 from quorumlog.client.consuming.consumed import decoded_value
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.codec import Codec
 from quorumlog.errors import AssignmentLost, InvalidArgument
+from quorumlog.handlers.failures import Rejection
+from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
@@ -23,7 +27,7 @@ from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import NO_HEADERS, Offset, V, with_event_time
 
 
-class Reject(Exception):
+class Reject(Rejection):
     """The exception with which a handler makes its record a dead letter, without another attempt.
 
     The message is the reason.
@@ -69,9 +73,9 @@ class Delivery(KeepsFormerNames, Generic[V]):
     __slots__ = (
         "_call",
         "_codec",
-        "_lost_outputs",
         "_message",
         "_outcome",
+        "_outputs",
         "_record",
         "_sequence",
         "_session",
@@ -90,7 +94,9 @@ class Delivery(KeepsFormerNames, Generic[V]):
         self._message = message
         self._sequence = sequence
         self._session = session
-        self._lost_outputs = session.outputs.lost_count
+        self._outputs: HandlerOutputs | OutputsSince = OutputsSince(
+            session.outputs, session.outputs.lost_count
+        )
         self._topic = topic
         self._codec = codec
         self._record: ConsumedRecord | None = None
@@ -173,13 +179,23 @@ class Delivery(KeepsFormerNames, Generic[V]):
         """False when the job is settled, or its lease is lost and another consumer may get it."""
         return not self.is_settled and self._session.lease.is_valid
 
+    @contextmanager
+    def _collecting_outputs(self) -> Iterator[None]:
+        """Surrounds the handler. Only what it produces then decides about this job."""
+        outputs = self._outputs = HandlerOutputs(trusts_callbacks=True)
+        token = current_outputs.set(outputs)
+        try:
+            yield
+        finally:
+            outputs.is_open = False
+            if current_outputs.get() is outputs:  # not if the garbage collector closes the handler
+                current_outputs.reset(token)
+
     def _settle_soon(self, outcome: Outcome) -> Settlements:
         """Send the outcome without waiting. Only in the event loop of the client."""
         if self.is_settled:
             raise InvalidArgument("this job is settled already: accept, release or reject it once")
-        self._call = self._session.settle(
-            self._message, self._sequence, outcome, self._lost_outputs
-        )
+        self._call = self._session.settle(self._message, self._sequence, outcome, self._outputs)
         self._outcome = outcome
         self.is_settled = True
         return self._call
@@ -198,8 +214,8 @@ class Delivery(KeepsFormerNames, Generic[V]):
             raise
         if self._call.error is not None:
             raise self._call.error
-        if self._outcome is ACCEPTED and self._lost_outputs < self._call.lost_outputs:
-            raise AssignmentLost(self.group) from self._session.outputs.last_error
+        if self._outcome is ACCEPTED and self._outputs in self._call.losses:
+            raise AssignmentLost(self.group) from self._call.losses[self._outputs]
 
 
 J = TypeVar("J", bound=Delivery[Any])
@@ -234,8 +250,9 @@ class Job(Delivery[V]):
     async def accept(self) -> None:
         """The record is processed, and is not delivered again.
 
-        This first waits for the records that the client's producers have taken. If one of them has
-        failed unnoticed, the job is released instead, and this raises ``AssignmentLost``.
+        This first waits for the records that the client's producers have taken; in ``work``, only
+        for those of its handler. If one of them has failed unnoticed, the job is delivered again
+        instead, and this raises ``AssignmentLost``.
         """
         await self._settle(ACCEPTED)
 

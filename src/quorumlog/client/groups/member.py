@@ -37,7 +37,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
-from typing import Any, Final, Generic, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
@@ -78,6 +78,9 @@ from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
+
+if TYPE_CHECKING:
+    from quorumlog.handlers.source import Source as WorkSource
 
 _STEP_S: Final = 0.05
 """The longest interval of ``step``, which checks the lease, and lets the client renew it even if
@@ -161,6 +164,8 @@ class Member(Generic[V]):
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
         has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
+        work: while ``work`` runs. Its records count as returned before they are finished, so its
+            window limits every commit.
         commits_automatically: with ``auto_commit_s``, until the first :meth:`commit_offsets`.
     """
 
@@ -174,6 +179,7 @@ class Member(Generic[V]):
         self.now_s = services.tables.clock.monotonic_s
         self.cursor: RecordCursor[V] = RecordCursor()
         self.has_open_transaction = self.is_at_end = False
+        self.work: WorkSource | None = None
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self._services = services
@@ -426,6 +432,11 @@ class Member(Generic[V]):
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
         return Rebalance("revoked", self.assignment) if self._owned else None
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether other members may have the partitions that the program knows of."""
+        return bool(self._lost) or self._lease is None or not self._lease.is_valid
 
     def _check_lease(self) -> None:
         if self._lease is not None and not self._lease.is_valid:
@@ -709,8 +720,11 @@ class Member(Generic[V]):
         self._wakeup.head_start.end()
         self._notify()
 
+    def reads(self, topic: str) -> bool:
+        return topic in self._finder.names or self._finder.matches(topic)
+
     def _check_topic(self, topic: str) -> None:
-        if not (topic in self._finder.names or self._finder.matches(topic)):
+        if not self.reads(topic):
             raise InvalidArgument(f"this consumer does not read topic {topic!r}")
 
     # -- positions -----------------------------------------------------------------------------
@@ -756,6 +770,29 @@ class Member(Generic[V]):
         self._read(owned)
         self._notify()
 
+    def _committable(self, owned: _Owned, position: int) -> int:
+        return (
+            position if self.work is None else self.work.window.committable(owned.place, position)
+        )
+
+    def return_to_unfinished(self, place: TopicPartition) -> None:
+        """Continue at the first record that ``work`` has not finished."""
+        owned = self._owned.get(place)
+        if owned is not None and not self._is_closed:
+            first = self._committable(owned, owned.reader.next_offset)
+            if first < owned.reader.next_offset:
+                self._move(owned, first)
+
+    def end_work(self) -> None:
+        """All records before the positions are finished, and their outputs are stored."""
+        self.work = None
+        self.mark_processed()
+        self.known_generation = self.generation
+        self._lost_outputs = self._services.readers.outputs.lost_count
+
+    def _skip_flushed_outputs(self) -> None:
+        self._lost_outputs = self._services.readers.outputs.skip_flushed(self._lost_outputs)
+
     def rewind(self) -> None:
         """Continue at the positions that the group has."""
         if self._storing is not None and not self._storing.done():
@@ -771,6 +808,7 @@ class Member(Generic[V]):
     ) -> dict[TopicPartition, int]:
         """Commit the positions after the records that were returned, together with ``outputs``."""
         await self.open()
+        self._skip_flushed_outputs()
         try:
             if self._lost or self._lease is None:
                 raise AssignmentLost(self.group)
@@ -792,6 +830,7 @@ class Member(Generic[V]):
             self._check_topic(topic)
         self.commits_automatically = False
         await self.open()
+        self._skip_flushed_outputs()
         if self._lost or self._lease is None:
             raise AssignmentLost(self.group)
         positions = {}
@@ -818,6 +857,7 @@ class Member(Generic[V]):
         lease = self._lease
         if lease is None or not (positions or released or outputs):
             return {}
+        positions = {each: self._committable(each, offset) for each, offset in positions.items()}
         for owned, position in positions.items():
             owned.requested = position
         storing = self._tasks.start(self._try(lease, positions, released, outputs), self.group)
@@ -855,7 +895,7 @@ class Member(Generic[V]):
             leaving = dict.fromkeys(released)
             touched = [each for each in {**moved, **leaving} if not each.is_deleted]
             try:
-                if moved:
+                if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
                 # Outputs must be atomic with all positions, so they need a single transaction.
                 for chunk in [touched] if outputs else _chunks(touched):

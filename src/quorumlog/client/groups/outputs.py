@@ -24,6 +24,7 @@ class Outputs:
                 "would skip records whose outputs are not written"
             )
         self._member = member
+        self._work = member.work
         self._generation: int | None = member.known_generation
         if member.has_open_transaction:
             # An exception has kept the last transaction from ending. This one would commit its
@@ -72,7 +73,9 @@ class Outputs:
         self._is_done, member = True, self._member
         member.has_open_transaction = False
         with self._outgoing.send():
-            if self._generation != member.generation:
+            if self._work is not None:
+                await self._work.runner.finish_current()
+            elif self._generation != member.generation:
                 # Some outputs may be those of records that will be delivered again.
                 member.rewind()
                 raise AssignmentLost(member.group)
@@ -84,7 +87,8 @@ class Outputs:
         if not self._is_done:
             self._member.has_open_transaction = False
             self._is_done = True
-            self._member.rewind()
+            if self._work is None:  # otherwise the outcome of the handler decides
+                self._member.rewind()
 
     async def _end(self, error: type[BaseException] | None) -> None:
         """At the end of a block. After a lost assignment, the inputs are delivered again."""

@@ -15,15 +15,7 @@ from typing import Generic, Self
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.groups import joining
-from quorumlog.client.groups.async_handlers import awaiting
-from quorumlog.client.groups.job_runner import (
-    DEFAULT_GRACE_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RETRY_DELAY_S,
-    HANDLER,
-    JobRunner,
-    WorkOptions,
-)
+from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import J, Job
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.session import Session
@@ -39,6 +31,9 @@ from quorumlog.errors import (
     QuorumlogError,
     TimedOut,
 )
+from quorumlog.handlers.coroutines import awaiting
+from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
+from quorumlog.handlers.options import WorkOptions, check_for_tasks
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.protocol.names import (
@@ -360,14 +355,7 @@ async def work_in_tasks(
     stop: asyncio.Event | None,
 ) -> None:
     """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
-    callables.check_function(HANDLER, handler)
-    if not callables.wraps_async(handler):
-        raise InvalidArgument(
-            "handler must be an `async def` function: use `Client` for handlers in threads, and "
-            "`functools.partial` instead of a lambda"
-        )
-    if not isinstance(stop, asyncio.Event | None):
-        raise InvalidArgument(f"stop must be an asyncio.Event, not {stop!r:.80}")
+    check_for_tasks(handler, stop)
     await queue.open()
     with awaiting(handler) as handle:
         check = callables.refuse_generator

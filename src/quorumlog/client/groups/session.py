@@ -5,8 +5,8 @@ One asks the queue's leader for records. Each such request has a *sequence* numb
 be repeated. The other task *settles* records: it sends their outcomes (accept, release, reject or
 give back), as many in one call as have gathered during the previous call.
 
-A call that accepts jobs first waits for the *outputs*: the records that the producers of the client
-have taken. A job is released instead if an output was lost since the program got the job.
+A call that accepts jobs first waits for their *outputs*: the records that their handlers have
+produced, or without a handler those of the whole client. If one was lost, the job runs again.
 
 A session ends in steps, which continue if the caller of ``close`` is interrupted: it stops
 receiving, sends the remaining outcomes, and revokes its lease.
@@ -19,12 +19,15 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorumlog.client.groups.joining import RETRY_S, GroupServices
+from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.tables import ClusterTable
 from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
+from quorumlog.handlers.failures import is_cluster_failure
+from quorumlog.handlers.outputs import HandlerOutputs
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
@@ -41,6 +44,8 @@ _UNUSED_S: Final = 1.0
 _LOST_OUTPUT_DELAYS_MS: Final = (1000, 5000)
 """Jobs that were released for one lost output come back at random times in this range, so that the
 job that has caused the loss does not use up the attempts of the others."""
+
+JobOutputs = HandlerOutputs | OutputsSince
 
 
 class Outcome(NamedTuple):
@@ -61,12 +66,10 @@ class Settlements:
     def __init__(self, abandoned_sequence: int = 0) -> None:
         self.abandoned_sequence = abandoned_sequence
         """If not 0, the call has no outcomes, and gives back the records of this request."""
-        self.offsets: dict[tuple[int, bool, int, Outcome, int], list[int]] = {}
+        self.offsets: dict[tuple[int, bool, int, Outcome, JobOutputs | None], list[int]] = {}
         """The offsets by partition, ``is_redriven``, sequence of their request, outcome, and the
-        number of outputs that were lost before the program got the job."""
-        self.has_accepted = False
-        self.lost_outputs = 0
-        """The number of outputs that were lost before the call was sent."""
+        outputs to wait for."""
+        self.losses: dict[JobOutputs | None, BaseException] = {}
         self.count = 0
         self.doubt = Doubt()
         self.error: QuorumlogError | None = None
@@ -187,7 +190,7 @@ class Session:
             self.settle(*self.received.popleft(), GIVEN_BACK)
 
     def settle(
-        self, job: pb.Job, sequence: int, outcome: Outcome, lost_outputs: int = 0
+        self, job: pb.Job, sequence: int, outcome: Outcome, outputs: JobOutputs | None = None
     ) -> Settlements:
         """Send the outcome soon. Returns the call that it is a part of."""
         call = self._unsent[-1] if self._unsent else None
@@ -199,8 +202,9 @@ class Session:
                 return call
             self._unsent.append(call)
             self._has_unsent.set()
-        key = job.partition, job.is_redriven, sequence, outcome, lost_outputs
-        call.has_accepted |= outcome is ACCEPTED
+        if outcome is not ACCEPTED or (isinstance(outputs, HandlerOutputs) and outputs.is_empty):
+            outputs = None
+        key = job.partition, job.is_redriven, sequence, outcome, outputs
         call.offsets.setdefault(key, []).append(job.offset)
         call.count += 1
         return call
@@ -230,24 +234,25 @@ class Session:
             self._sending = None
 
     async def _send(self, call: Settlements) -> None:
-        if call.has_accepted:
-            await self.outputs.settled()
-            call.lost_outputs = self.outputs.lost_count
+        for outputs in dict.fromkeys(outputs for *_, outputs in call.offsets):
+            if outputs is not None and (loss := await outputs.first_loss()) is not None:
+                call.losses[outputs] = loss
         request = pb.SettleRequest(
             topic=self._topic, lease=self.lease.id, abandoned_sequence=call.abandoned_sequence
         )
         settled = 0
         for key, offsets in call.offsets.items():
-            partition, is_redriven, sequence, outcome, lost_outputs = key
+            partition, is_redriven, sequence, outcome, outputs = key
             add = partial(
                 request.settlements.add,
                 partition=partition,
                 is_redriven=is_redriven,
                 sequence=sequence,
             )
-            if outcome is ACCEPTED and lost_outputs < call.lost_outputs:
+            if outputs in call.losses:
                 for offset in offsets:
-                    add(offsets=[offset], **self._after_lost_output(partition, offset)._asdict())
+                    instead = self._after_lost_output(partition, offset, call.losses[outputs])
+                    add(offsets=[offset], **instead._asdict())
             else:
                 add(offsets=offsets, **outcome._asdict())
             settled += 0 if outcome is GIVEN_BACK else len(offsets)
@@ -258,9 +263,11 @@ class Session:
                 name = pb.Settlement.Outcome.Name(each.outcome).lower()
                 self._metrics.settled(self.group, name, len(each.offsets))
 
-    def _after_lost_output(self, partition: int, offset: int) -> Outcome:
-        reason = f"a produced record was not stored: {self.outputs.last_error}"
+    def _after_lost_output(self, partition: int, offset: int, loss: BaseException) -> Outcome:
+        reason = f"a produced record was not stored: {loss}"
         _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
+        if is_cluster_failure(loss):
+            return GIVEN_BACK
         delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
         return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])
 

@@ -25,8 +25,10 @@ def default_callback(on_delivery: object) -> OnDelivery:
 
 
 def is_unwatched(callback: OnDelivery) -> bool:
-    """Whether ``callback`` tells the program nothing. Tracing wraps it."""
-    return getattr(callback, "__wrapped__", callback) is no_callback
+    """Whether ``callback`` tells the program nothing. Tracing and handlers wrap it."""
+    while hasattr(callback, "__wrapped__"):
+        callback = callback.__wrapped__
+    return callback is no_callback
 
 
 class DueCallbacks:

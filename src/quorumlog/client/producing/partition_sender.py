@@ -111,6 +111,10 @@ class SenderOwner(Protocol):
         """A batch of ``partition`` was closed for further records."""
         ...
 
+    def _batch_stored(self, batch: ProducerBatch) -> None:
+        """A batch was acknowledged."""
+        ...
+
     def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
         """A batch has failed, and its futures have the error."""
         ...
@@ -377,6 +381,7 @@ class PartitionSender:
         self._owner._released(batch.size_bytes)
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
+        self._owner._batch_stored(batch)
         if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
             self._owner._callbacks.add(calls, self._loop)
         if self._barriers:

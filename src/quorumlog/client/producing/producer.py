@@ -52,6 +52,7 @@ from quorumlog.client.producing.encoding import (
     key_of,
     split_chunks,
 )
+from quorumlog.client.producing.handler_outputs import CallbackOutput, FutureOutput
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
 from quorumlog.client.producing.partitioner import PARTITIONERS, StickyPartitioner
@@ -61,11 +62,13 @@ from quorumlog.codec import Codec, encoded
 from quorumlog.errors import (
     Closed,
     InvalidArgument,
+    OutcomeUnknown,
     PartitionOutOfRange,
     QuorumlogError,
     RecordTooLarge,
     TimedOut,
 )
+from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
@@ -253,6 +256,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         """The futures that calls of ``send`` wait for. The barrier's weak set is slower."""
         self._shares_futures = False
         """Whether the library reads the futures of records too, for a thread or a span."""
+        self._handler_outputs: dict[asyncio.Future[Any], FutureOutput] = {}
+        """The unacknowledged records with futures that handlers have produced."""
 
     def __del__(self) -> None:
         # A running event loop refers to a producer that has records, so this one's has ended.
@@ -287,6 +292,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
         timestamp: datetime | int | None = None,
+        timeout_s: float | None = None,
     ) -> RecordMetadata:
         """Append one record and wait until it is committed.
 
@@ -296,8 +302,23 @@ class Producer(KeepsFormerNames, Generic[V]):
         Raises:
             RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange: nothing was sent.
             Unavailable: not delivered in time. The record is not in the log.
-            OutcomeUnknown: not acknowledged in time. The record may be in the log.
+            OutcomeUnknown: not acknowledged in time. The record may be in the log. After
+                ``timeout_s``, it may still be sent, until the producer's ``delivery_timeout_s``.
         """
+        if timeout_s is not None:
+            timeout = asyncio.timeout(time_limit(timeout_s))
+            try:
+                async with timeout:
+                    return await self.send(
+                        value, key=key, headers=headers, partition=partition, timestamp=timestamp
+                    )
+            except TimeoutError:
+                if not timeout.expired():
+                    raise
+                raise OutcomeUnknown(
+                    f"the record for topic {self.topic!r} is not acknowledged after {timeout_s} s; "
+                    "it may still be appended"
+                ) from None
         future = await self.submit(
             value, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
@@ -337,6 +358,8 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._add_waiting(content, key, headers, partition, timestamp, future)
         else:
             self._buffer.size_bytes += len(record)
+            if (outputs := current_outputs.get()) is not None:
+                self._attribute(future, outputs)
             self._add(record, key, partition, future)
         return future
 
@@ -376,7 +399,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._turn_thread != get_ident() or self._turn_forks != forks():
             self._begin_turn()
         self._buffer.size_bytes += len(record)
-        self._add(record, key, partition, on_delivery)
+        if (outputs := current_outputs.get()) is not None:
+            self._add(record, key, partition, self._attribute(on_delivery, outputs))
+        else:
+            self._add(record, key, partition, on_delivery)
         if self._buffer.size_bytes >= self._turn_end_bytes:
             await asyncio.sleep(0)  # the senders take the batches
 
@@ -407,11 +433,13 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> AsyncIterator[SubmittedRun]:
         self._services.affinity.check_loop(asyncio.get_running_loop())
         queued: list[SubmittedRun] = []
+        outputs = current_outputs.get()
 
         def add(chosen: int | None, chunk: Chunk) -> None:
             # The partition for records without a key moves on as batches fill up.
             target = self._sticky.current(self._partitions()) if chosen is None else chosen
             future = self._sender(target).add_chunk(chunk.body, len(chunk.positions))
+            self._attribute(future, outputs)
             queued.append(SubmittedRun(chunk.positions, future))
 
         with self._buffer.place() as place:
@@ -472,7 +500,13 @@ class Producer(KeepsFormerNames, Generic[V]):
         """
         timeout_s = time_limit(timeout_s)
         await self._settle(timeout_s)
-        self._raise_unreported()
+        try:
+            self._raise_unreported()
+        except QuorumlogError:
+            self._services.outputs.note_flushed(self)
+            if (outputs := current_outputs.get()) is not None:
+                outputs.note_raised(self)
+            raise
 
     async def close(self) -> None:
         """Flush, and accept no further records. Takes at most the delivery timeout. Can be called
@@ -632,19 +666,29 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._unreported is None:
             self._unreported = error
 
+    def _batch_stored(self, batch: ProducerBatch) -> None:
+        if self._handler_outputs:
+            for future in batch.futures():
+                if (output := self._handler_outputs.pop(future, None)) is not None:
+                    output.end(None)
+
     def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
         self._failed(error)
         outputs = self._services.outputs
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
             self._losses.note_lost(without_callback, error)
-            outputs.note_lost(without_callback, error)
+            outputs.note_lost(without_callback, error, self)
         for future, record_count in batch.futures().items():
+            failure = None
             if not self._is_watched(future):
-                failure = Failure(future, record_count, error, self._shares_futures)
+                failure = Failure(future, record_count, error, self._shares_futures, self)
                 self._losses.note_failed(failure)
                 outputs.note_failed(failure)
             elif not future.cancelled():
                 future.exception()  # asyncio would log it after an interrupted `send_many`
+            if (output := self._handler_outputs.pop(future, None)) is not None:
+                output.failure = failure
+                output.end(error)
 
     # ------------------------------------------------------------------------------ inside
 
@@ -740,8 +784,27 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._prepare(partition, has_key=key is not None)
             if timestamp is not None:
                 routes.warn_of_event_times(self.topic)
-            add = partial(self._add, record, key, partition, receiver)
+            outputs = current_outputs.get()  # the buffer calls `add` in any context
+
+            def add() -> None:
+                self._add(record, key, partition, self._attribute(receiver, outputs))
+
             await self._buffer.admit(place, len(record), add)
+
+    def _attribute(
+        self, receiver: "asyncio.Future[Any] | OnDelivery", outputs: HandlerOutputs | None
+    ) -> Receiver:
+        """Make accepted records outputs of their handler, if any. Returns the receiver to use."""
+        if outputs is None:
+            return receiver
+        if callable(receiver):
+            callback = CallbackOutput(self, receiver)
+            outputs.add(callback)
+            return callback
+        output = FutureOutput(self, self._services.outputs.watched)
+        self._handler_outputs[receiver] = output
+        outputs.add(output)
+        return receiver
 
     def _add(
         self, record: bytes, key: bytes | str | None, partition: int | None, receiver: Receiver

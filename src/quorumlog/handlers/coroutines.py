@@ -1,9 +1,7 @@
-"""Calls the ``async def`` handler of a queue, also if a decorator has made it a plain function.
+"""Calls an ``async def`` handler, also if a decorator has made it a plain function.
 
-``Queue.work`` *accepts* a job, which marks it as done, when its handler has returned. If a
-wrapper only returned a coroutine or a future, the job would be accepted before its work is done. So
-this awaits these too. ``queue.py`` and ``django/jobs.py`` pass their handlers through
-:func:`awaiting`.
+A record is finished when its handler has returned. If a wrapper only returned a coroutine or a
+future, that would be before its work is done. So this awaits these too.
 """
 
 import asyncio
@@ -14,8 +12,8 @@ from contextlib import closing, contextmanager
 from contextvars import copy_context
 from typing import Any, Final, cast
 
-from quorumlog.client.groups.handler_threads import HandlerThreads
-from quorumlog.client.groups.job_runner import MAX_CONCURRENCY
+from quorumlog.handlers.options import MAX_CONCURRENCY
+from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.runtime import callables
 from quorumlog.runtime.logger import text_of
 

@@ -1,4 +1,4 @@
-"""The threads in which a queue consumer calls handlers that are plain functions.
+"""The threads in which ``work`` calls handlers that are plain functions.
 
 The event loop that renews the consumer's lease must never wait for a handler, so it passes each job
 to these threads.

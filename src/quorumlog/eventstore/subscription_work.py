@@ -1,0 +1,146 @@
+"""A subscription as the source of ``work`` (``handlers/source.py``). The store is one partition,
+and the stream of an event is its key."""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Collection, Hashable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from quorumlog.errors import TimedOut, WrongContext
+from quorumlog.eventstore.inbox import EventCursor, Inbox
+from quorumlog.eventstore.models import CaughtUp, Event
+from quorumlog.handlers.drivers import work_in_threads
+from quorumlog.handlers.offsets import Chunk
+from quorumlog.handlers.options import RecordOptions
+from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner, Source
+from quorumlog.runtime import callables, checks
+from quorumlog.runtime.background_loop import BackgroundLoop
+
+_PARTITION: Final = 0
+_READ_S: Final = 0.1
+"""A blocking read cannot be cancelled, so it waits only this long at a time."""
+
+
+class EventOptions(NamedTuple):
+    """The arguments of ``work`` that only subscriptions have."""
+
+    follow: bool
+    on_commit: Callable[[int], object] | None
+    on_dead_letter: Callable[[Event, BaseException], object] | None
+
+
+class EventSource(Source):
+    """The events of a subscription. Call :meth:`restore` after the work, when no read runs."""
+
+    partition_of = staticmethod(lambda _: _PARTITION)
+    offset_of = attrgetter("_record.offset")
+    key_of = attrgetter("_record.key")
+    cursor: EventCursor
+
+    def __init__(
+        self,
+        cursor: EventCursor,
+        inbox: Inbox,
+        fill: Callable[[], Awaitable[object]],
+        options: EventOptions,
+    ) -> None:
+        super().__init__(cursor, has_dead_letters=options.on_dead_letter is not None)
+        checks.flag("follow", options.follow)
+        for name in ("on_commit", "on_dead_letter"):
+            if (callback := getattr(options, name)) is not None:
+                callables.check_function(name, callback)
+        if inbox.held_at is not None:
+            raise WrongContext(ALREADY_WORKING)
+        self._inbox = inbox
+        self._fill = fill
+        self._options = options
+        self._committed = inbox.position
+        self._unfinished: list[Event] = []
+        self._is_at_end = False
+
+    def attach(self, runner: Runner, call_back: CallBack) -> None:
+        super().attach(runner, call_back)
+        self._inbox.held_at = self._committed
+
+    async def open(self) -> None:
+        page = self._inbox.page
+        if not self._options.follow and not any(
+            isinstance(each, CaughtUp) for each in page.items[page.position.returned :]
+        ):
+            page.is_caught_up = False  # so that the present end is reported too
+
+    async def wait(self) -> bool:
+        if not self._is_at_end:
+            await self._fill()
+        return not (self._is_at_end or self._inbox.page.is_finished)
+
+    def take(self, max_records: int) -> list[Any]:
+        items = self.cursor.take_all()
+        events = [each for each in items if isinstance(each, Event)]
+        self._is_at_end = len(events) < len(items) and not self._options.follow
+        if events:
+            size_bytes = sum([len(each._record.value or b"") for each in events])
+            offsets = list(map(self.offset_of, events))
+            self.window.add(_PARTITION, Chunk(offsets, size_bytes, events))
+        return events
+
+    async def dead_letter(self, record: Any, error: BaseException, attempts: int) -> None:
+        if self._options.on_dead_letter is not None:
+            await self._call_back(partial(self._options.on_dead_letter, record, error))
+
+    async def commit(self, *, is_last: bool) -> None:
+        position = self._inbox.held_at = self._position()
+        if self._options.on_commit is not None and position != self._committed:
+            await self._call_back(partial(self._options.on_commit, position))
+            self._committed = position
+
+    def _position(self) -> int:
+        if self._unfinished:
+            return self._unfinished[0].position
+        return self.window.committable(_PARTITION, self._inbox.read_position)
+
+    def rewind(self, partitions: Collection[Hashable]) -> None:
+        first = self._position()
+        for chunk in self.window.chunks(_PARTITION):
+            self._unfinished += [each for each in chunk.origin if each.position >= first]
+        self.window.forget(_PARTITION)
+
+    def close(self) -> None:
+        """A read may still run in its thread, so :meth:`restore` follows later."""
+
+    def restore(self) -> None:
+        """Let the subscription continue at its first unfinished event."""
+        self.cursor.clear()
+        self._inbox.put_back(self._unfinished)
+
+
+def work_blocking(
+    cursor: EventCursor,
+    inbox: Inbox,
+    fill: Callable[[float], None],
+    handler: Callable[[Any], object],
+    options: RecordOptions,
+    of_events: EventOptions,
+    stop: threading.Event | None,
+) -> None:
+    """Work for a synchronous subscription. An embedded store has no event loop, so this starts
+    one, and a thread for the reads."""
+    background = BackgroundLoop()
+    reading = ThreadPoolExecutor(1, "quorumlog-subscription")
+
+    async def fill_in_thread() -> None:
+        while True:
+            with suppress(TimedOut):
+                return await asyncio.wrap_future(reading.submit(fill, _READ_S))
+
+    source = EventSource(cursor, inbox, fill_in_thread, of_events)
+    try:
+        work_in_threads(source, handler, options, stop, background)
+    finally:
+        background.close(asyncio.sleep(0))
+        reading.shutdown()
+        source.restore()

@@ -1,0 +1,88 @@
+"""What the exception of a handler says about its record, and how it is described."""
+
+import traceback
+from collections.abc import Iterator
+
+from quorumlog.errors import (
+    AssignmentLost,
+    Closed,
+    OutcomeUnknown,
+    QuorumlogError,
+    StaleFencingToken,
+    Unauthenticated,
+    UndecodableEvent,
+)
+from quorumlog.runtime.logger import error_text, text_of
+
+
+class Rejection(Exception):
+    """The base class of ``Reject``, which stays in the client because spans name its path."""
+
+
+def unwrapped(error: BaseException) -> BaseException:
+    """The only error of a task group, or else ``error``."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
+
+
+def is_final(error: BaseException) -> bool:
+    """Whether another attempt is pointless."""
+    return isinstance(unwrapped(error), Rejection | UndecodableEvent)
+
+
+def is_cluster_failure(error: BaseException) -> bool:
+    """Whether ``error`` comes from an outage, which is not the fault of a record."""
+    return not is_final(error) and any(
+        each.retryable or isinstance(each, OutcomeUnknown | AssignmentLost)
+        for each in _client_errors(error)
+    )
+
+
+def is_fatal(error: BaseException) -> bool:
+    """Whether the program wants to exit, or its client would fail for every record."""
+    if not isinstance(error, Exception):
+        return True
+    return not is_final(error) and any(
+        isinstance(each, Closed | StaleFencingToken | Unauthenticated)
+        for each in _client_errors(error)
+    )
+
+
+def _client_errors(error: BaseException) -> Iterator[QuorumlogError]:
+    """Those in ``error``, in its causes, and in the members of exception groups."""
+    pending, seen = [error], set()
+    while pending:
+        each = pending.pop()
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        if isinstance(each, QuorumlogError):
+            yield each
+        elif isinstance(each, BaseExceptionGroup):
+            pending.extend(each.exceptions)
+        elif (cause := each.__cause__ or each.__context__) is not None:
+            pending.append(cause)
+
+
+def reason_of(error: BaseException) -> str:
+    """The reason in a dead letter."""
+    error = unwrapped(error)
+    return text_of(error) if isinstance(error, Rejection) else with_message(error)
+
+
+def with_message(error: BaseException) -> str:
+    return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
+
+
+def without_records(error: BaseException) -> str:
+    """Describe ``error`` for the log, without a message that could quote a record.
+
+    A ``KeyError`` keeps its key if that is a literal of the code, and so no part of a record.
+    """
+    if type(error) is KeyError and len(error.args) == 1 and type(error.args[0]) is str:
+        key = error.args[0]
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            if any(type(literal) is str and literal == key for literal in frame.f_code.co_consts):
+                return with_message(error)
+    return error_text(error)
