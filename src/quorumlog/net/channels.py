@@ -5,7 +5,6 @@ import contextlib
 import errno
 import gc
 import socket
-import threading
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -17,6 +16,7 @@ import grpc.aio
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import AddressInUse, WrongContext
 from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
+from quorumlog.net.loop_pool import GRPC_LOOPS, is_grpc_polling
 from quorumlog.net.pending_operations import PendingOperations
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.net.tls.diagnosis import Diagnosis
@@ -402,24 +402,25 @@ class _Fork:
 
     def before(self) -> None:
         self._was_in_use = False
-        if _polls():
-            # Objects of closed clients may wait for the garbage collector.
+        if is_grpc_polling():
+            # Objects of closed clients may wait in an idle loop, or for the garbage collector.
+            GRPC_LOOPS.clear()
             gc.collect()
             self._was_in_use = any(type(each).__name__ in _IN_USE for each in gc.get_objects())
         if self._was_in_use or self._is_used_by_others:
             return
         # The threads of gRPC end shortly after its last object is deleted.
         limit_s = time.monotonic() + _SHUTDOWN_S
-        while _polls() or _has_threads():
+        while is_grpc_polling() or _has_threads():
             if time.monotonic() > limit_s:
-                self._was_in_use = _polls()
+                self._was_in_use = is_grpc_polling()
                 self._is_used_by_others = not self._was_in_use
                 return
             time.sleep(0.001)
 
     def after_in_child(self) -> None:
         # After a fork without Python's hooks, the threads of the parent are still listed.
-        if self._was_in_use or _polls():
+        if self._was_in_use or is_grpc_polling():
             self.is_damaged = True
             self._kept += (each for each in gc.get_objects() if _is_from_grpc(type(each)))
 
@@ -437,11 +438,6 @@ _NATIVE_THREADS: Final = frozenset(
 
 def _is_from_grpc(kind: type) -> bool:
     return str(kind.__module__).startswith("grpc.") or grpc.aio.Channel in kind.__mro__
-
-
-def _polls() -> bool:
-    """Return whether the thread is running that ``grpc.aio`` has while it is in use."""
-    return any("_poll_wrapper" in thread.name for thread in threading.enumerate())
 
 
 def _has_threads() -> bool:

@@ -29,7 +29,7 @@ from quorumlog.runtime.affinity import (
 from quorumlog.runtime.calling_thread import Interruption, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.log_relay import guard_handlers
-from quorumlog.runtime.loop_thread import BorrowedThread, LoopThread
+from quorumlog.runtime.loop_thread import BorrowedThread, LoopPool, LoopThread
 
 T = TypeVar("T")
 
@@ -67,6 +67,7 @@ class BackgroundLoop:
         reopens_handles: whether :meth:`take_over` may be called with this object after a fork.
         has_direct_calls: without it, :meth:`run_direct` is the same as :meth:`run`.
         borrow: returns a thread to use instead of a new one: that of a node in this process.
+        pool: has event loops for a new thread to reuse.
     """
 
     def __init__(
@@ -76,8 +77,10 @@ class BackgroundLoop:
         reopens_handles: bool = False,
         has_direct_calls: bool = False,
         borrow: Callable[[], LoopThread] | None = None,
+        pool: LoopPool | None = None,
     ) -> None:
         self._borrow = borrow
+        self._pool = pool
         self._affinity = Affinity("this client")
         self._running: LoopThread | None = None
         self._ending: LoopThread | None = None
@@ -172,6 +175,8 @@ class BackgroundLoop:
                 running = self._running_thread()
                 loop = running.loop
                 loop.call_soon_threadsafe(call.start, running)
+                if self._closed:  # by a signal handler, and an idle loop would never run the call
+                    raise Closed("this client is closed")
             call.wait()
         except BaseException:
             if loop is None:
@@ -244,7 +249,7 @@ class BackgroundLoop:
         watch_forks_of_uwsgi()
         if self._borrow is None:
             # A direct call reads the time in both threads, so they need the same clock.
-            running = LoopThread(shares_clock=self._has_direct_calls)
+            running = LoopThread(shares_clock=self._has_direct_calls, pool=self._pool)
         else:
             running = BorrowedThread(self._borrow())
         if self._running is not None or self._closed:

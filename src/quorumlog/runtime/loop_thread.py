@@ -17,10 +17,11 @@ import concurrent.futures
 import contextlib
 import os
 import selectors
+import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from quorumlog.runtime.affinity import is_subinterpreter
@@ -67,18 +68,35 @@ def _standard_loop() -> asyncio.AbstractEventLoop:
     return asyncio.SelectorEventLoop(selector())
 
 
+class LoopPool(Protocol):
+    """Keeps event loops that do not run and have no tasks, for later threads."""
+
+    def take(self) -> asyncio.AbstractEventLoop | None: ...
+
+    def put(self, loop: asyncio.AbstractEventLoop) -> None: ...
+
+
 class LoopThread:
     """An event loop that runs in a new thread, from the creation of this object on. The thread is a
     daemon, so it does not keep a program from ending."""
 
     _ending: "_Ending | None" = None
 
-    def __init__(self, *, shares_clock: bool, name: str = "quorumlog-client") -> None:
+    def __init__(
+        self, *, shares_clock: bool, name: str = "quorumlog-client", pool: LoopPool | None = None
+    ) -> None:
         """With ``shares_clock``, the time of the loop is ``time.monotonic``, which other threads
-        can read. That of uvloop stands still between its turns, and may have another origin."""
+        can read. That of uvloop stands still between its turns, and may have another origin.
+
+        With a ``pool``, the loop comes from there, and returns there after a clean end.
+        """
+        self._pool = pool
+        self._has_ended_cleanly = False
+        self._generators: WeakSet[AsyncGenerator[Any, Any]] = WeakSet()
+        idle_loop = pool.take() if pool else None
         guard_handlers()
         with relaying():  # asyncio logs here, and a handler would start the client again
-            self.loop = new_event_loop()
+            self.loop = idle_loop or new_event_loop()
         if shares_clock:
             self.loop.time = time.monotonic  # type: ignore[method-assign]
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -137,7 +155,11 @@ class LoopThread:
         self._stop()
 
     def _stop(self) -> None:
-        self._call_soon(self.loop.stop)
+        self._call_soon(self._stop_own_loop)
+
+    def _stop_own_loop(self) -> None:
+        if threading.current_thread() is self.thread:  # a late call may reach the next owner
+            self.loop.stop()
 
     def _join(self) -> None:
         self.thread.join(CLOSE_TIMEOUT_S)
@@ -148,11 +170,17 @@ class LoopThread:
         while not self._run_until_stopped():
             pass  # a callback has left the loop, which must continue
         del _running_loops[self.loop]
-        self.loop.close()
+        if self._pool and self._has_ended_cleanly and not asyncio.all_tasks(self.loop):
+            self._pool.put(self.loop)
+        else:
+            self.loop.close()
 
     def _run_until_stopped(self) -> bool:
         """Return False if a callback of the program has left the loop, as ``sys.exit`` does. That
         cannot end the program from this thread, and all calls would wait for ever without it."""
+        if self._pool:
+            # In a callback, because `run_forever` sets the loop's own hooks first.
+            self.loop.call_soon(sys.set_asyncgen_hooks, self._generators.add)
         try:
             self.loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
@@ -167,10 +195,22 @@ class LoopThread:
                 await last
         finally:
             await self._cancel_others()
+        self._has_ended_cleanly = True
 
     async def _cancel_others(self) -> None:
         await _cancel(asyncio.all_tasks() - {asyncio.current_task()})
-        await self.loop.shutdown_asyncgens()
+        if self._pool:
+            await self._close_generators()
+        else:
+            await self.loop.shutdown_asyncgens()
+
+    async def _close_generators(self) -> None:
+        """As ``shutdown_asyncgens``, after which a loop would warn of each new generator."""
+        closing = [generator.aclose() for generator in self._generators]
+        for error in await asyncio.gather(*closing, return_exceptions=True):
+            if isinstance(error, Exception):
+                message = "an asynchronous generator has failed to close"
+                self.loop.call_exception_handler({"message": message, "exception": error})
 
 
 class BorrowedThread(LoopThread):

@@ -222,5 +222,14 @@ def scheduler_of_loop() -> Scheduler:
     loop = asyncio.get_running_loop()
     scheduler = SCHEDULERS.get(loop)
     if scheduler is None:
+        _forget_closed_loops()
         scheduler = SCHEDULERS[loop] = Scheduler()
     return scheduler
+
+
+def _forget_closed_loops() -> None:
+    """A waiting step refers to its loop, so the weak key alone would never release that loop."""
+    for reference in SCHEDULERS.keyrefs():  # a copy, because other threads add their loops
+        loop = reference()
+        if loop is not None and loop.is_closed():
+            SCHEDULERS.pop(loop, None)
