@@ -116,3 +116,15 @@ def test_cancelled_steps_do_not_hold_up_the_others(machine, iterations):
     machine.start("stays")
     machine.iterate(50)
     assert machine.used_s["stays"] > 3 * SLICE_S
+
+
+def test_a_loop_that_closes_with_a_waiting_step_is_released():
+    loop = asyncio.new_event_loop()
+    step = defer(Work.READ)
+    loop.call_soon(step.send, None)
+    loop.stop()
+    loop.run_forever()
+    loop.close()
+    assert loop in SCHEDULERS
+    asyncio.run(defer(Work.READ))
+    assert loop not in SCHEDULERS

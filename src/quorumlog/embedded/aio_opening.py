@@ -101,6 +101,8 @@ class Opening(Generic[V]):
         except asyncio.CancelledError:
             # The thread cannot be stopped. It closes the log next, so that its lock is released.
             _ = executors.flush.run(lambda: _close_all(opened))
+            for thread in threads:
+                thread.abandon()
             raise
         except BaseException:
             for thread in threads:

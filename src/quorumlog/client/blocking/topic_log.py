@@ -17,6 +17,7 @@ from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.selectors import Selector
+from quorumlog.net.loop_pool import GRPC_LOOPS
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     Appended,
@@ -111,7 +112,8 @@ class ConnectedTopicLog(TopicLog):
 
     def __init__(self, client: AsyncClient, topic: str) -> None:
         self._client = client
-        super().__init__(AsyncTopicLog(self._client, topic), BackgroundLoop(client.close))
+        background = BackgroundLoop(client.close, pool=GRPC_LOOPS)
+        super().__init__(AsyncTopicLog(self._client, topic), background)
 
     def close(self) -> None:
         super().close()
