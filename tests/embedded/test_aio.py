@@ -489,8 +489,10 @@ async def test_an_opening_that_is_cancelled_late_closes_the_log(
 ) -> None:
     begun, go_on, closed = threading.Event(), threading.Event(), threading.Event()
     close = EmbeddedLog.close
+    threads: list[threading.Thread] = []
 
     def slow(*args: Any, **settings: Any) -> EmbeddedLog:
+        threads.append(threading.current_thread())
         begun.set()
         assert go_on.wait(10)
         return open_log(*args, **settings)
@@ -509,6 +511,8 @@ async def test_an_opening_that_is_cancelled_late_closes_the_log(
     go_on.set()
     assert await asyncio.to_thread(closed.wait, 10)
     open_log(tmp_path / "log").close()
+    await asyncio.to_thread(threads[0].join, 10)
+    assert not threads[0].is_alive()
 
 
 async def test_another_event_loop_is_refused_and_changes_nothing(tmp_path: Path) -> None:

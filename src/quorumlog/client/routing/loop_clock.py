@@ -21,12 +21,12 @@ class LoopClock:
         self._users = 0
         self._blocked_s = 0.0
         self._due_s = 0.0
-        self._is_running = False
+        self._timer: asyncio.TimerHandle | None = None
         self._now_s: Callable[[], float] = time.monotonic
 
     def __enter__(self) -> "LoopClock":
         self._users += 1
-        if not self._is_running:
+        if self._timer is None:
             self._set_timer()
         return self
 
@@ -37,14 +37,20 @@ class LoopClock:
         """Return the seconds since an arbitrary moment. Call this only inside ``with clock:``."""
         return min(self._now_s(), self._due_s) - self._blocked_s
 
+    def stop_if_unused(self) -> None:
+        """Cancel the timer, so that it does not outlast a closed client."""
+        if self._timer is not None and not self._users:
+            self._timer.cancel()
+            self._timer = None
+
     def _set_timer(self) -> None:
         loop = asyncio.get_running_loop()
-        self._is_running, self._now_s = True, loop.time
+        self._now_s = loop.time
         self._due_s = loop.time() + CHECK_S
-        loop.call_at(self._due_s, self._check)
+        self._timer = loop.call_at(self._due_s, self._check)
 
     def _check(self) -> None:
         self._blocked_s += max(0.0, self._now_s() - self._due_s)
-        self._is_running = False
+        self._timer = None
         if self._users:
             self._set_timer()

@@ -359,6 +359,7 @@ class Nodes:
 
     async def close(self) -> None:
         self._closed = True
+        self.clock.stop_if_unused()
         connections = list(self._connections.values())
         self._connections.clear()
         while self._streams:
