@@ -175,7 +175,8 @@ class BackgroundLoop:
                 running = self._running_thread()
                 loop = running.loop
                 loop.call_soon_threadsafe(call.start, running)
-                if self._closed:  # by a signal handler, and an idle loop would never run the call
+                # A signal handler has just closed the client, and an idle loop runs no call.
+                if self._closed and not call.has_started:
                     raise Closed("this client is closed")
             call.wait()
         except BaseException:
@@ -314,6 +315,10 @@ class _Call(Generic[T]):
         """Held until the task has ended."""
         self._running.acquire()
 
+    @property
+    def has_started(self) -> bool:
+        return hasattr(self, "task")
+
     def start(self, running: LoopThread) -> None:
         self.task = running.loop.create_task(self._coroutine, context=self._context)
         running.adopt(self.task)
@@ -326,7 +331,7 @@ class _Call(Generic[T]):
             pass
 
     def cancel(self, on_end: Callable[[Self], None]) -> None:
-        if hasattr(self, "task"):
+        if self.has_started:
             self.task.cancel()
             self.task.add_done_callback(lambda _: on_end(self))
         else:  # the thread was interrupted before it had scheduled the start
