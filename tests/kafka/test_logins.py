@@ -180,6 +180,13 @@ async def test_a_token_that_another_node_refuses_first_gives_no_authorization_er
             await wire.metadata(["new"], create=True)
 
 
+async def test_the_session_lifetime_fits_into_a_timer_of_31_bits(secured):
+    token = await secured[1].permissions.create_token("app", ttl_s=90 * 24 * 3600)
+    async with connected(secured[0].kafka_address) as wire:
+        lifetime = (await bearer_login(wire, token)).session_lifetime
+    assert round(lifetime.total_seconds() * 1000) == 2**31 - 1
+
+
 async def test_after_a_reauthentication_only_the_new_token_counts(secured):
     permissions = secured[1].permissions
     async with logged_in(secured, "old") as wire:

@@ -29,6 +29,9 @@ from quorumlog.permissions.passwords import HASHES
 from quorumlog.permissions.tokens import token_in
 
 _NONCE_BYTES: Final = 18
+_MAX_LIFETIME_MS: Final = 2**31 - 1
+"""About 25 days. A longer timer of Node.js fires at once, so its client would log in without end.
+The login itself lasts as long as its token."""
 
 
 async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
@@ -60,7 +63,8 @@ async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthentic
     if sign_in is None or sign_in is before:
         return response  # SCRAM has a second step
     if sign_in.expires_ms is not None:
-        response.session_lifetime_ms = max(sign_in.expires_ms - gate.clock.wall_ms(), 1)
+        remaining_ms = max(sign_in.expires_ms - gate.clock.wall_ms(), 1)
+        response.session_lifetime_ms = min(remaining_ms, _MAX_LIFETIME_MS)
     client, peer.client = peer.client, None
     if client is not None:
         await client.close()  # it has the earlier token
