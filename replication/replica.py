@@ -667,6 +667,7 @@ class Replica:
                 OutcomeUnknown("the leader was deposed before the batch was committed")
             )
             self._barriers.deposed(NotLeader())
+            self.high_watermark.interrupt()
             self.state_machine.leadership_lost()
             _log.info("leadership_lost", group=self.group, term=event.term)
         elif isinstance(event, LeaderChanged):
@@ -701,6 +702,7 @@ class Replica:
         self.persister.fence()
         self._proposals.fail(OutcomeUnknown(str(fenced)))
         self._barriers.fail(fenced)
+        self.high_watermark.interrupt()
         self.state_machine.leadership_lost()
         self._end_quiescence()
         if isinstance(error, Corrupt):

@@ -38,6 +38,11 @@ class Watermark:
             if self.waiting:
                 self.wake()
 
+    def interrupt(self) -> None:
+        """End the present calls of :meth:`wait_above` as if their time were over."""
+        for deadline_ms in list(self.waiting):
+            self._time_out(deadline_ms)
+
     def close(self, error: Exception) -> None:
         """Raise ``error`` in all present and future calls of :meth:`wait_above` that have to
         wait."""
@@ -45,7 +50,7 @@ class Watermark:
         self.wake()
 
     async def wait_above(self, offset: int, timeout_s: float) -> bool:
-        """Wait until ``value > offset``. Returns False after ``timeout_s``."""
+        """Wait until ``value > offset``. Returns False after ``timeout_s`` or an interrupt."""
         loop = asyncio.get_running_loop()
         deadline_ms = ceil((loop.time() + timeout_s) * 1000)
         has_time = timeout_s > 0

@@ -424,7 +424,7 @@ class Broker:
                 raise WrongExpectedOffset(expected_end, end)
             if transactions.first_open_offset is not None:
                 await wait_until_stable(led.replica, end, _COMMIT_TIMEOUT_S)
-                if stable_offset_of(led.replica) == end:
+                if led.replica.serving and stable_offset_of(led.replica) == end:
                     raise _held_back(topic, partition, end)
                 continue
             # There are uncommitted batches after the expected end. Wait until one is committed. If
@@ -673,6 +673,7 @@ class Broker:
         ``wanted``, it returns the matching records of a limited part of the log, perhaps none.
         Batches are translated if a reader of ``methods`` cannot decode them (``translation.py``).
         A reader that is behind gets only as much as its ``hold`` can take, perhaps nothing.
+        A leader that steps down ends the wait at once.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.

@@ -68,7 +68,8 @@ class TableLog(Protocol):
         ...
 
     async def wait_above(self, offset: int, timeout_s: float) -> object:
-        """Wait until ``end`` is greater than ``offset``, or for ``timeout_s``."""
+        """Wait until ``end`` is greater than ``offset``, the leader steps down, or ``timeout_s``
+        has passed."""
         ...
 
 

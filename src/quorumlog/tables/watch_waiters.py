@@ -38,7 +38,7 @@ class WatchWaiters:
         """Wait until one of ``keys`` changes from ``revision`` on, or for ``timeout_s``. Returns a
         revision before which none has.
 
-        Raises what reading the log raises.
+        Raises what reading the log raises, and NotLeader as soon as the leader steps down.
         """
         # The log has rows that the watch has not read yet.
         if revision <= self._log.end:
@@ -70,6 +70,8 @@ class WatchWaiters:
         try:
             while True:
                 if self._revision > self._log.end:
+                    if not self._log.term:
+                        raise self._log.not_leader()
                     await self._log.wait_above(self._revision - 1, limits.MAX_WAIT_MS / 1000)
                     continue
                 rows, end = await self._events.rows_from(self._revision)

@@ -112,11 +112,12 @@ def is_full(replica: Replica, offsets: range) -> bool:
 
 
 async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> None:
-    """Wait until the record at ``offset`` is stable, the replica stops, or the time is over."""
+    """Wait until the record at ``offset`` is stable, the replica stops or steps down, or the
+    time is over."""
     machine = replica.state_machine
     if not isinstance(machine, PartitionMachine):
         return
-    changed = asyncio.Event()
+    changed, was_serving = asyncio.Event(), replica.serving
     try:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
@@ -124,6 +125,8 @@ async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> 
                     changed.clear()
                     machine.watchers.add(changed.set)
                     await changed.wait()
+                    if was_serving and not replica.serving:
+                        return
     finally:
         machine.watchers.discard(changed.set)
 
