@@ -48,11 +48,11 @@ class ReplicationConfig:
     that are still in memory are not counted.
     """
     loop_flush_s: float = 0.001
-    """The event loop flushes a small batch itself while the fastest such flushes take less than
-    this, and all of them less than four times this on average.
+    """The event loop waits for the flush of a small batch while the fastest such flushes take less
+    than this, and all of them less than four times this on average.
 
-    That saves two switches between threads. More lets a slower disk block all groups of the node.
-    0: every flush runs on the executor.
+    That saves iterations of the loop, but blocks all groups of the node: with a network, for at
+    most four times this. 0: every flush runs in the background.
     """
     slow_disk_s: float = 2.0
     """If a flush takes longer, a leader transfers its leadership to a voter whose disk was faster.

@@ -1,18 +1,21 @@
-"""Runs the flushes of a node, each in the event loop or on the executor.
+"""Runs the flushes of a node, each in the event loop or in the background, on the executor.
 
-The executor costs two switches between threads. On a busy machine, that is several times what a
-small write takes on a fast disk. But a flush in the event loop blocks all Raft groups of the node.
+In the background, a flush competes with the event loop for the interpreter, and its result waits
+for later iterations. On a busy machine, that is several times what a small write takes on a fast
+disk. But a flush *in the event loop* blocks all Raft groups of the node, and any disk can hang. So
+a thread makes its system calls, and the loop waits for that thread for a few milliseconds at most.
+After that, the flush continues in the background.
 
 Only a *small* flush may run in the event loop: it has at most 32 KiB to write and nothing else to
 do. That must be a single batch, unless the Raft group has no other member. A round of the journal
-is small too, unless it begins a file. No flush is small that may have to read from the disk. Small
-flushes on the executor are measured, so they return to the event loop when the disk is fast again.
+is small too, unless it begins a file. Small flushes on the executor are measured, so they return to
+the event loop when the disk is fast again.
 """
 
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Final, Protocol, runtime_checkable
 
 from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Executor
@@ -30,13 +33,21 @@ _OUTLIER_FACTOR: Final = 9 * _BUSY_FACTOR
 the next few to the executor, not the next hundred. On a busy machine even the fastest disks have
 such flushes."""
 _HUNG_S: Final = 0.05
-"""A flush that blocks the event loop for longer than this delays heartbeats. With a disk that is
-slow now and then, the node would lose its leaderships each time."""
-_PAUSE_FACTOR: Final = 100.0
+"""A disk that has taken longer than this for a small flush will probably do so again soon."""
+_PAUSE_FACTOR: Final = 10.0
 """After a flush that hung, the event loop does none for this many times its duration."""
-_PAUSE_FACTOR_ALONE: Final = 10.0
-"""The same on a node without peers. It has no leadership to lose, and only delays its readers."""
 _MAX_PAUSE_S: Final = 60.0
+
+
+@runtime_checkable
+class FlushThreads(Protocol):
+    """An executor for which the event loop can wait. One in virtual time cannot offer that."""
+
+    def run_and_wait(
+        self, function: Callable[[], Flushed], timeout_s: float
+    ) -> "asyncio.Future[Flushed]":
+        """Start ``function``, and block until its future is done, or for ``timeout_s``."""
+        ...
 
 
 class FlushPlace:
@@ -46,11 +57,10 @@ class FlushPlace:
     The first flush runs on the executor, because the speed of the disk is not known yet.
     """
 
-    def __init__(self, limit_s: float, *, is_alone: bool = False) -> None:
+    def __init__(self, limit_s: float) -> None:
         """``limit_s``: small flushes run in the event loop while the fastest of the last few take
-        less than this. It may be changed later. ``is_alone``: the node has no network."""
+        less than this. It may be changed later."""
         self.limit_s = limit_s
-        self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
         self._fastest_s = inf
         """Follows a faster flush at once, and slower ones gradually."""
@@ -100,7 +110,7 @@ class FlushPlace:
         if log_in_loop is not None:
             self._free_at_s, self._last_log_id = ended_s + took_s, id(log_in_loop)
         if took_s > _HUNG_S:
-            self._paused_until_s = ended_s + min(self._pause_factor * took_s, _MAX_PAUSE_S)
+            self._paused_until_s = ended_s + min(_PAUSE_FACTOR * took_s, _MAX_PAUSE_S)
         counted_s = min(took_s, _OUTLIER_FACTOR * self.limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)
@@ -111,10 +121,24 @@ class FlushPlace:
 
 
 class FlushRunner:
-    """Runs and measures every flush of a node, for its journal and for single logs."""
+    """Runs and measures every flush of a node, for its journal and for single logs.
 
-    def __init__(self, place: FlushPlace, latency: DiskLatency, clock: Clock) -> None:
+    Attributes:
+        has_timeout: whether the event loop can leave a flush that takes long. Otherwise no flush is
+            small that may have to read from the disk.
+    """
+
+    def __init__(
+        self,
+        place: FlushPlace,
+        latency: DiskLatency,
+        clock: Clock,
+        threads: FlushThreads | None = None,
+    ) -> None:
+        """Without ``threads``, the event loop makes the system calls of its flushes itself."""
         self.latency = latency
+        self.has_timeout = threads is not None
+        self._threads = threads
         self._place = place
         self._clock = clock
 
@@ -135,50 +159,59 @@ class FlushRunner:
             follows_itself: see ``unreplicated_log`` of :meth:`FlushPlace.allows_loop`.
 
         Returns:
-            The flush on ``executor``. None: it ran in the event loop, and has ended.
+            The flush in the background. None: it ran in the event loop, and has ended.
         """
-        began_s = self._clock.monotonic_s()
-        if not (is_small and self._place.allows_loop(began_s, log if follows_itself else None)):
-            return self._run_on(executor, flush, ended, is_small)
-        outcome: Flushed | Exception
-        try:
-            outcome = flush()
-        except Exception as error:
-            outcome = error
-        ended_s = self._clock.monotonic_s()
-        self._place.note(ended_s - began_s, ended_s, log)
-        self.latency.record(ended_s - began_s, ended_s)
-        ended(outcome)
-        return None
-
-    def _run_on(
-        self,
-        executor: Executor,
-        flush: Callable[[], Flushed],
-        ended: Callable[[Flushed | Exception], None],
-        is_small: bool,
-    ) -> "asyncio.Future[Flushed]":
-        clock = self._clock
+        clock, place = self._clock, self._place
         took_s: float | None = None
 
         def timed() -> Flushed:
             nonlocal took_s
-            began_s = clock.monotonic_s()
+            started_s = clock.monotonic_s()
             flushed = flush()
-            took_s = clock.monotonic_s() - began_s
+            if is_small:
+                took_s = clock.monotonic_s() - started_s
             return flushed
 
+        began_s = clock.monotonic_s()
+        if not (is_small and place.allows_loop(began_s, log if follows_itself else None)):
+            running = asyncio.ensure_future(executor.run(timed))
+            return self._follow(running, ended, began_s, lambda: took_s)
+        outcome: Flushed | Exception
+        try:
+            if self._threads is None:
+                outcome = flush()
+            else:
+                running = self._threads.run_and_wait(timed, _BUSY_FACTOR * place.limit_s)
+                if not running.done():
+                    return self._follow(running, ended, began_s, lambda: took_s)
+                outcome = running.result()
+        except Exception as error:
+            outcome = error
+        ended_s = clock.monotonic_s()
+        place.note(ended_s - began_s, ended_s, log)
+        self.latency.record(ended_s - began_s, ended_s)
+        ended(outcome)
+        return None
+
+    def _follow(
+        self,
+        running: "asyncio.Future[Flushed]",
+        ended: Callable[[Flushed | Exception], None],
+        began_s: float,
+        took_s: Callable[[], float | None],
+    ) -> "asyncio.Future[Flushed]":
+        """Count ``running`` as a flush on the executor until it ends, and return it."""
+
         def done(running: "asyncio.Future[Flushed]") -> None:
-            now = clock.monotonic_s()
+            now = self._clock.monotonic_s()
             self.latency.ended(began, now)
-            self._place.done_on_executor(took_s if is_small else None, now)
+            self._place.done_on_executor(took_s(), now)
             if running.cancelled():
                 return
             error = running.exception()
             ended(error if isinstance(error, Exception) else running.result())
 
-        began = self.latency.began(clock.monotonic_s())
+        began = self.latency.began(began_s)
         self._place.given_to_executor()
-        running = asyncio.ensure_future(executor.run(timed))
         running.add_done_callback(done)
         return running

@@ -32,7 +32,7 @@ from quorumlog.replication.disk_latency import (
     write_something,
 )
 from quorumlog.replication.file_watch import FileWatch
-from quorumlog.replication.flush_place import FlushPlace, FlushRunner
+from quorumlog.replication.flush_place import FlushPlace, FlushRunner, FlushThreads
 from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.opening import GroupSpec, Opener
@@ -181,13 +181,18 @@ class GroupHost:
             reopen=lambda group: self._reopener.begin(self.replicas[group], _nothing),
         )
         """Handles a full disk."""
-        self.flush_place = FlushPlace(self._config.loop_flush_s, is_alone=self._config.is_alone)
-        flushes = FlushRunner(self.flush_place, self.disk_monitor.latency, clock)
+        self.flush_place = FlushPlace(self._config.loop_flush_s)
+        round_executor = hard_state_executor or executor
+        threads = None
+        # Without a network, no other node could take over from a disk that hangs.
+        if not self._config.is_alone and isinstance(round_executor, FlushThreads):
+            threads = round_executor
+        flushes = FlushRunner(self.flush_place, self.disk_monitor.latency, clock, threads)
         self.journal = Journal(
             files=self._files.journal,
             clock=clock,
             executor=executor,
-            round_executor=hard_state_executor or executor,
+            round_executor=round_executor,
             flushes=flushes,
             work=work,
             slow_s=self._config.slow_disk_s,

@@ -239,7 +239,7 @@ class Persister:
             # With other members, the event loop has their messages to handle meanwhile.
             is_small=not self.is_checkpoint_due
             and (batches == 1 or (batches > 1 and self.is_only_member))
-            and log.check_from_cache(),
+            and (self._flushes.has_timeout or log.check_from_cache()),
             log=log,
             follows_itself=self.is_only_member,
         )

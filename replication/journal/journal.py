@@ -286,7 +286,8 @@ class Journal:
                     log.flush,
                     partial(self._flushed, log, members),
                     self._executor,
-                    is_small=log.has_only_appends and log.check_from_cache(),
+                    is_small=log.has_only_appends
+                    and (self._flushes.has_timeout or log.check_from_cache()),
                     log=self,
                     # All groups that had batches during the last round share this one.
                     follows_itself=True,

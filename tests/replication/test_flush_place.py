@@ -95,14 +95,11 @@ def test_a_log_without_other_members_may_follow_its_own_flush_at_once() -> None:
     assert not place.allows_loop(1.0005)
 
 
-@pytest.mark.parametrize(("is_alone", "pause_s"), [(False, 10.0), (True, 1.0)])
-def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung(
-    is_alone: bool, pause_s: float
-) -> None:
-    place, log = FlushPlace(LIMIT_S, is_alone=is_alone), object()
+def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung() -> None:
+    place, log = FlushPlace(LIMIT_S), object()
     place.note(0.1, 1.1, log)
     for _ in range(50):
         place.given_to_executor()
         place.done_on_executor(QUICK_S, 1.2)
-    assert not place.allows_loop(1.0 + pause_s, unreplicated_log=log)
-    assert place.allows_loop(1.2 + pause_s, unreplicated_log=log)
+    assert not place.allows_loop(2.0, unreplicated_log=log)
+    assert place.allows_loop(2.2, unreplicated_log=log)

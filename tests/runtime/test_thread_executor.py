@@ -20,6 +20,23 @@ async def test_results_and_errors_of_one_call_at_a_time_come_from_one_thread():
     assert not thread.is_alive()
 
 
+async def test_the_loop_waits_for_a_function_only_until_the_timeout():
+    may_end = threading.Event()
+    with closing(ThreadExecutor(1)) as executor:
+        assert executor.run_and_wait(threading.get_ident, 30).result() != threading.get_ident()
+        assert isinstance(executor.run_and_wait(lambda: 1 / 0, 30).exception(), ZeroDivisionError)
+        hanging = executor.run_and_wait(lambda: may_end.wait(30), 0.001)
+        assert not hanging.done()
+        may_end.set()
+        assert await hanging
+
+
+async def test_a_result_at_the_moment_of_the_timeout_is_not_lost():
+    with closing(ThreadExecutor(1)) as executor:
+        for number in range(200):
+            assert await executor.run_and_wait(lambda: "done", number * 1e-6) == "done"
+
+
 async def test_blocked_functions_get_threads_up_to_the_limit():
     together = threading.Barrier(3, timeout=30)
 

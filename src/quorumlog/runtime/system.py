@@ -31,7 +31,7 @@ else:
     import resource
 
 T = TypeVar("T")
-_Job = tuple[Callable[[], object], "Future[Any]"]
+_Job = tuple[Callable[[], object], "Future[Any]", "_Waiter | None"]
 PathArgument = str | os.PathLike[str]
 
 _MAX_BUFFERS = 1024
@@ -493,6 +493,18 @@ def _lock_exclusively(descriptor: int) -> None:
     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
 
+class _Waiter:
+    """An event loop that blocks for a function. The lock of the executor guards the fields."""
+
+    __slots__ = ("ended", "has_given_up", "outcome")
+
+    def __init__(self) -> None:
+        self.ended = threading.Lock()  # an Event takes several times as long
+        self.ended.acquire()
+        self.has_given_up = False
+        self.outcome: tuple[object, BaseException | None] | None = None
+
+
 class ThreadExecutor:
     """Runs blocking functions in its own threads: as many as are needed, up to ``threads``.
 
@@ -519,6 +531,21 @@ class ThreadExecutor:
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         """Start ``function`` in a thread. Cancelling the await does not stop it once it runs."""
+        return self._submit(function, None)
+
+    def run_and_wait(self, function: Callable[[], T], timeout_s: float) -> "Future[T]":
+        """As :meth:`run`, but block the event loop until the future is done, or for
+        ``timeout_s``."""
+        waiter = _Waiter()
+        future = self._submit(function, waiter)
+        if not waiter.ended.acquire(timeout=timeout_s):
+            with self._lock:
+                waiter.has_given_up = True
+        if waiter.outcome is not None:
+            _complete(future, *waiter.outcome)
+        return future
+
+    def _submit(self, function: Callable[[], T], waiter: _Waiter | None) -> "Future[T]":
         future: Future[T] = self._running_loop().create_future()
         with self._lock:
             if self._is_closed:
@@ -531,7 +558,7 @@ class ThreadExecutor:
                     if not self._threads:
                         raise
             self._unfinished += 1
-            self._jobs.put((function, future))
+            self._jobs.put((function, future, waiter))
         return future
 
     def close(self) -> None:
@@ -576,7 +603,9 @@ class ThreadExecutor:
             del job  # it may hold large buffers
         self._jobs.put(None)  # for the next thread
 
-    def _perform(self, function: Callable[[], object], future: "Future[Any]") -> None:
+    def _perform(
+        self, function: Callable[[], object], future: "Future[Any]", waiter: _Waiter | None
+    ) -> None:
         result, error = None, None
         try:
             if not future.cancelled():
@@ -585,6 +614,10 @@ class ThreadExecutor:
             error = caught
         with self._lock:
             self._unfinished -= 1
+            if waiter is not None and not waiter.has_given_up:
+                waiter.outcome = result, error
+                waiter.ended.release()
+                return
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             future.get_loop().call_soon_threadsafe(_complete, future, result, error)
 

@@ -26,7 +26,6 @@ from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, conditions, files, problems
 from quorumlog.protocol import table_limits as limits
-from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
@@ -372,8 +371,6 @@ async def test_a_disk_that_hangs(tmp_path, monkeypatch):
     def hanging(function):
         return lambda *arguments: works.wait() and function(*arguments)
 
-    # With a fast disk, the flush would run in the event loop, and block this test too.
-    monkeypatch.setattr(FlushPlace, "allows_loop", lambda *_: False)
     monkeypatch.setattr(files, "TIMEOUT_S", 0.2)
     monkeypatch.setattr(os, "fdatasync", hanging(os.fdatasync))
     monkeypatch.setattr(SystemDisk, "space", hanging(SystemDisk.space))
