@@ -11,6 +11,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -97,7 +98,7 @@ class Reader:
     def run_program(self, example: Example) -> str:
         program = self.adapted(example.content)
         if "until SIGTERM" in example.comments:
-            return run_until_stopped(program)
+            return run_until_stopped(program) + self.printed()
         if "with pytest" in example.comments:
             file = self.home / "test_example.py"
             file.write_text(program, "utf-8")
@@ -107,7 +108,11 @@ class Reader:
             return subprocess.check_output(command, text=True)
         # So that a traceback names the line of the page.
         code = compile("\n" * example.line + program, example.page, "exec")
-        exec(code, {"__name__": "__main__"})
+        # quorumlog never raises its deprecation warnings, so they have to be recorded.
+        with warnings.catch_warnings(record=True) as shown:
+            warnings.filterwarnings("always", category=DeprecationWarning, module="__main__")
+            exec(code, {"__name__": "__main__"})
+        assert [str(each) for each in shown] == []
         return self.printed()
 
     def run_command(self, line: str) -> str:
