@@ -13,11 +13,14 @@ type  message         fields
 4     AppendResponse  term u64, success u8, match_index u64, rejected_index u64, conflict_index
                       u64, conflict_term u64, round u64
 5     TimeoutNow      term u64
+6     VoteResponse    as type 2, for a weak vote. Releases before 0.6 drop it, so they never count
+                      it in full
 ====  ==============  ===========================================================================
 """
 
 import struct
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorumlog.errors import ProtocolError
@@ -37,6 +40,7 @@ _VOTE_RESPONSE: Final = 2
 _APPEND_REQUEST: Final = 3
 _APPEND_RESPONSE: Final = 4
 _TIMEOUT_NOW: Final = 5
+_WEAK_VOTE: Final = 6
 
 _VOTE_REQUEST_FIELDS = struct.Struct("<BQQQ??")
 _VOTE_RESPONSE_FIELDS = struct.Struct("<BQ??")
@@ -47,6 +51,7 @@ _TIMEOUT_NOW_FIELDS = struct.Struct("<BQ")
 _OF_FIXED_SIZE: Final[dict[int, tuple[Callable[..., Message], struct.Struct, tuple[int, ...]]]] = {
     _VOTE_REQUEST: (VoteRequest, _VOTE_REQUEST_FIELDS, (25, 26)),
     _VOTE_RESPONSE: (VoteResponse, _VOTE_RESPONSE_FIELDS, (9, 10)),
+    _WEAK_VOTE: (partial(VoteResponse, weak=True), _VOTE_RESPONSE_FIELDS, (9, 10)),
     _APPEND_RESPONSE: (AppendResponse, _APPEND_RESPONSE_FIELDS, (9,)),
     _TIMEOUT_NOW: (TimeoutNow, _TIMEOUT_NOW_FIELDS, ()),
 }
@@ -89,9 +94,8 @@ def encode(message: Message) -> bytes:
             message.force,
         )
     if isinstance(message, VoteResponse):
-        return _VOTE_RESPONSE_FIELDS.pack(
-            _VOTE_RESPONSE, message.term, message.granted, message.pre
-        )
+        kind = _WEAK_VOTE if message.weak else _VOTE_RESPONSE
+        return _VOTE_RESPONSE_FIELDS.pack(kind, message.term, message.granted, message.pre)
     return _TIMEOUT_NOW_FIELDS.pack(_TIMEOUT_NOW, message.term)
 
 

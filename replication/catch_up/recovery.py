@@ -4,14 +4,13 @@ The replica R lost its log and kept its term and vote. Raft relies on three prop
 it votes once in a term (still true, since the vote is on disk), it refuses candidates that lack a
 committed batch that it acknowledged, and it keeps what it acknowledged. The last two are lost.
 
-So R grants no votes and is no candidate until it again has every committed batch that it ever
-acknowledged. It asks a leader L of term T, not older than its own term, where the log of L ends,
-and gets index E. Then:
+So R grants only weak votes (``core/quorum.py``) and is no candidate until it again has every
+committed batch that it ever acknowledged. It asks a leader L of term T, not older than its own
+term, where the log of L ends, and gets index E. Then:
 
 - *L has all those batches.* R acknowledged them to leaders of terms up to its own, so of terms up
-  to T. Those of earlier terms are in the log of L by Leader Completeness (Raft §5.4.3): each of the
-  voters of L voted with a complete log, since R grants no votes while it is recovering. Those of
-  term T were created by L itself.
+  to T. Those of earlier terms are in the log of L by Leader Completeness (Raft §5.4.3): at least
+  half of the voters have elected L with a complete log. Those of term T were created by L.
 - *They end at E or before*, also those that L commits later by counting what R acknowledged to it
   before the loss: L had appended them by then, and a leader never removes a batch. For this the
   answer must be newer than the loss, so the question has a number that no earlier answer can have.
@@ -125,7 +124,7 @@ class Recovery:
             group=self._replica.group,
             waited_s=LEADERLESS_WARNING_S,
             way_out=(
-                "this replica has lost batches, and cannot vote until it has copied them from a "
+                "this replica has lost batches, and cannot lead until it has copied them from a "
                 "leader. Start the other replicas. If a majority of them has lost batches too, run "
                 "`quorumlog cluster recover-partitions`. For the metadata, or if no replica is "
                 f"intact, stop the nodes instead, and run {self._last_resort} on each, with the "

@@ -6,8 +6,8 @@ kept its term and vote, so it does not vote twice. But a former member that does
 change may still request its vote, and R could not tell from its own log that this candidate lacks
 committed batches.
 
-So R grants no votes and is no candidate until its log durably has a configuration after S that
-contains R. Then:
+So R grants only weak votes (``core/quorum.py``) and is no candidate until its log durably has a
+configuration after S that contains R. Then:
 
 - *It has what was committed up to S.* R follows only leaders whose term is not older than its own.
   If R was in the majority that committed its removal, such a leader is not older than that, and has

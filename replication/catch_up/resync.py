@@ -2,10 +2,10 @@
 
 ``<group>`` is renamed to ``<group>.damaged-<n>`` and kept. Before that, the new directory is
 completed under the name ``<group>.new``, with the same term and vote and a file ``recovering``: the
-replica has lost batches that it acknowledged, so it grants no votes and is no candidate until it
-has them again (:mod:`quorumlog.replication.catch_up.recovery`). Renaming ``<group>`` is the commit
-point: before it nothing has changed, and after it the next open completes the rest. If ``<group>``
-is missing entirely, the new directory is created under the name ``<group>.begun``.
+replica has lost batches that it acknowledged, so it grants only weak votes and is no candidate
+until it has them again (:mod:`quorumlog.replication.catch_up.recovery`). Renaming ``<group>`` is
+the commit point: before it nothing has changed, and after it the next open completes the rest. If
+``<group>`` is missing entirely, the new directory is created under the name ``<group>.begun``.
 
 The file ``recovering`` is the resync marker. Its existence counts, even if its content is damaged.
 Little-endian:

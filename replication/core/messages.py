@@ -9,6 +9,7 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.fast_dataclass import fast_dataclass
+from quorumlog.replication.core.quorum import Vote
 from quorumlog.types import Index, Term
 
 _NO_INDEX: Final = Index(0)
@@ -36,6 +37,14 @@ class VoteResponse:
     term: Term
     granted: bool
     pre: bool = False
+    weak: bool = False
+    """It is granted by a voter that has lost batches."""
+
+    @property
+    def vote(self) -> Vote:
+        if not self.granted:
+            return Vote.REFUSED
+        return Vote.WEAK if self.weak else Vote.GRANTED
 
 
 @fast_dataclass(frozen=True, slots=True)

@@ -14,6 +14,16 @@ from quorumlog.types import Index, NodeId
 Value = TypeVar("Value", Index, int, float)
 
 
+class Vote(Enum):
+    """A voter's answer to a candidate."""
+
+    REFUSED = "refused"
+    GRANTED = "granted"
+    WEAK = "weak"
+    """Granted by a voter that has lost batches. It votes for no other candidate in the term, but
+    cannot tell whether this one has all committed batches."""
+
+
 class Tally(Enum):
     """The state of an election after the votes so far."""
 
@@ -30,8 +40,8 @@ def agreed(members: Members, value_of: Callable[[NodeId], Value]) -> Value:
     return value
 
 
-def tally(members: Members, votes: Mapping[NodeId, bool]) -> Tally:
-    """Count ``votes`` (True: granted). Votes of members that are not voters are ignored."""
+def tally(members: Members, votes: Mapping[NodeId, Vote]) -> Tally:
+    """Count ``votes``. Votes of members that are not voters are ignored."""
     results = [_count(members.voters, votes)]
     if members.outgoing:
         results.append(_count(members.outgoing, votes))
@@ -41,13 +51,15 @@ def tally(members: Members, votes: Mapping[NodeId, bool]) -> Tally:
     return Tally.WON
 
 
-def _count(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> Tally:
-    needed = len(voters) // 2 + 1
-    granted = refused = 0
-    for voter in voters:
-        vote = votes.get(voter)
-        granted += vote is True
-        refused += vote is False
-    if granted >= needed:
+def _count(voters: tuple[NodeId, ...], votes: Mapping[NodeId, Vote]) -> Tally:
+    cast = [votes.get(voter) for voter in voters]
+    granted, weak = cast.count(Vote.GRANTED), cast.count(Vote.WEAK)
+    if _elects(granted, weak, len(voters)):
         return Tally.WON
-    return Tally.LOST if refused > len(voters) - needed else Tally.PENDING
+    return Tally.PENDING if _elects(granted + cast.count(None), weak, len(voters)) else Tally.LOST
+
+
+def _elects(granted: int, weak: int, voter_count: int) -> bool:
+    """A majority makes the leader unique. Half of the voters show that its log is complete, because
+    they overlap every majority that has committed a batch (docs/design/raft.md)."""
+    return 2 * (granted + weak) > voter_count and 2 * granted >= voter_count

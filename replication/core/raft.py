@@ -26,7 +26,7 @@ from quorumlog.replication.core.messages import (
     VoteResponse,
 )
 from quorumlog.replication.core.progress import Progress
-from quorumlog.replication.core.quorum import Tally, tally
+from quorumlog.replication.core.quorum import Tally, Vote, tally
 from quorumlog.replication.core.ready import (
     BecameLeader,
     LeaderChanged,
@@ -146,7 +146,7 @@ class RaftCore:
         """The leader of ``term``, if this member knows it."""
         self.commit_index = Index(max(commit_index, log.start_index - 1))
         self.recovering = recovering
-        """It grants no votes and starts no elections until :meth:`recovered`."""
+        """It grants only weak votes and starts no elections until :meth:`recovered`."""
         self._node_id = node_id
         self._config = config
         self._log = log
@@ -157,8 +157,8 @@ class RaftCore:
         """The last index up to which this member's own log is durable."""
         self.leadership: Leadership | None = None
         """The leader's view of its followers, read-only; None if this member does not lead."""
-        self._pre_votes: dict[NodeId, bool] = {}
-        self._votes: dict[NodeId, bool] = {}
+        self._pre_votes: dict[NodeId, Vote] = {}
+        self._votes: dict[NodeId, Vote] = {}
         """The votes for this member in ``term``, if it was a candidate in it. They count as long as
         the term has no leader, however late they arrive: a slow disk may delay a vote for longer
         than any timeout."""
@@ -216,8 +216,8 @@ class RaftCore:
         return self.members.voting == (self._node_id,) and not self.recovering
 
     def recovered(self) -> None:
-        """The log has, durably, every batch that this member ever acknowledged. It may vote
-        again."""
+        """The log has, durably, every batch that this member ever acknowledged. Its votes count in
+        full again."""
         self.recovering = False
         self.outbox.events.append(Recovered())
 
@@ -615,7 +615,7 @@ class RaftCore:
         self._become(Role.PRE_CANDIDATE)
         self._set_leader(None)
         self._restart_election_timer(now)
-        self._pre_votes = {self._node_id: True}
+        self._pre_votes = {self._node_id: Vote.GRANTED}
         self._request_votes(Term(self.term + 1), pre=True, force=False)
         self._count_pre_votes(now)
 
@@ -629,7 +629,7 @@ class RaftCore:
         self._restart_election_timer(now)
         doublings = min(self._undecided_elections, _MAX_DOUBLINGS)
         self._set_election_timer(now, self._election_timeout_s * 2**doublings + self.disk_delay_s)
-        self._votes = {self._node_id: True}
+        self._votes = {self._node_id: Vote.GRANTED}
         self._request_votes(self.term, pre=False, force=force)
         self._count_votes(now)
 
@@ -680,11 +680,14 @@ class RaftCore:
         # A majority has each committed batch, and votes only for a candidate that has it too. So a
         # new leader has every committed batch (§5.4.1).
         is_up_to_date = (request.last_term, request.last_index) >= (log.last_term, log.last_index)
+        if self.recovering:
+            # It cannot lead, so its own uncommitted batches must not hold back those that can.
+            is_up_to_date |= request.last_index >= self.commit_index
         if request.pre:
             if self._is_saving_vote and self.vote != sender:
                 # The response would be sent right after a vote that may have elected a leader.
                 return
-            is_granted = request.term > self.term and is_up_to_date and not self.recovering
+            is_granted = request.term > self.term and is_up_to_date
             term = request.term if is_granted else self.term
             if is_granted:
                 if self.role is Role.PRE_CANDIDATE and sender < self._node_id:
@@ -698,11 +701,10 @@ class RaftCore:
                 self.vote is None and self.leader_id is None and is_free
             )
             is_granted = request.term == self.term and may_vote and is_up_to_date
-            is_granted = is_granted and not self.recovering
             term = self.term
             if is_granted:
                 self._grant_vote(sender, now)
-        response = VoteResponse(term, is_granted, request.pre)
+        response = VoteResponse(term, is_granted, request.pre, weak=is_granted and self.recovering)
         self.outbox.hard_state_messages.append((sender, response))
 
     def _defer_election(self, now: float) -> None:
@@ -744,12 +746,12 @@ class RaftCore:
             elif self.role is Role.PRE_CANDIDATE and (
                 not response.granted or response.term == self.term + 1
             ):
-                self._pre_votes.setdefault(sender, response.granted)
+                self._pre_votes.setdefault(sender, response.vote)
                 self._count_pre_votes(now)
         elif response.term > self.term:
             self._become_follower(response.term, None, now)
         elif response.term == self.term and self._votes:
-            self._votes.setdefault(sender, response.granted)
+            self._votes.setdefault(sender, response.vote)
             self._count_votes(now)
 
     def _receive_timeout_now(self, sender: NodeId, order: TimeoutNow, now: float) -> None:
@@ -1055,7 +1057,8 @@ class RaftCore:
         return self._is_majority(filter(self.is_quiesced_with, self.members.all_nodes))
 
     def _is_majority(self, others: Iterable[NodeId]) -> bool:
-        return tally(self.members, dict.fromkeys((self._node_id, *others), True)) is Tally.WON
+        votes = dict.fromkeys((self._node_id, *others), Vote.GRANTED)
+        return tally(self.members, votes) is Tally.WON
 
     def quiesce_follower(self, leader: NodeId, term: int, commit_index: Index) -> bool:
         """Quiesce as a follower of ``leader``, which has committed everything through

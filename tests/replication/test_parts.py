@@ -1,6 +1,6 @@
 """The parts of the core compared with simple implementations."""
 
-from itertools import pairwise
+from itertools import combinations, pairwise, product
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from quorumlog.errors import InvalidArgument, InvariantViolation, ProtocolError
 from quorumlog.replication.core.members import Configurations, Members
 from quorumlog.replication.core.progress import Progress, find_conflict_by_term
-from quorumlog.replication.core.quorum import Tally, agreed, tally
+from quorumlog.replication.core.quorum import Tally, Vote, agreed, tally
 from quorumlog.types import Index, NodeId
 from sim.raft.memory_log import MemoryLog, batches_of
 
@@ -42,14 +42,14 @@ def test_agreed_is_the_largest_value_that_a_majority_reached(values: list[int]) 
     assert result == max(reached)
 
 
-@given(st.lists(st.sampled_from([True, False, None]), min_size=1, max_size=7))
-def test_an_election_is_won_or_lost_as_soon_as_that_is_certain(votes: list[bool | None]) -> None:
+@given(st.lists(st.sampled_from([Vote.GRANTED, Vote.REFUSED, None]), min_size=1, max_size=7))
+def test_an_election_is_won_or_lost_as_soon_as_that_is_certain(votes: list[Vote | None]) -> None:
     voters = [NodeId(f"n{number}") for number in range(len(votes))]
     cast = {voter: vote for voter, vote in zip(voters, votes, strict=True) if vote is not None}
-    cast[NodeId("stranger")] = True
-    if 2 * votes.count(True) > len(votes):
+    cast[NodeId("stranger")] = Vote.GRANTED
+    if 2 * votes.count(Vote.GRANTED) > len(votes):
         expected = Tally.WON
-    elif 2 * (len(votes) - votes.count(False)) <= len(votes):
+    elif 2 * (len(votes) - votes.count(Vote.REFUSED)) <= len(votes):
         expected = Tally.LOST
     else:
         expected = Tally.PENDING
@@ -70,7 +70,7 @@ def test_a_joint_configuration_agrees_on_what_both_halves_agree_on(
     assert agreed(joint, values.__getitem__) == min(
         agreed(half, values.__getitem__) for half in halves
     )
-    votes = {voter: value > 1 for voter, value in values.items() if value}
+    votes = {voter: list(Vote)[value % 3] for voter, value in values.items() if value}
     results = [tally(half, votes) for half in halves]
     if Tally.LOST in results:
         assert tally(joint, votes) is Tally.LOST
@@ -89,15 +89,31 @@ def test_majorities_on_the_way_of_a_change_always_have_a_member_in_common(
     or after."""
     joint = Members(tuple(new), (), tuple(old))
     for number in range(1 << len(joint.voting)):
-        votes = {voter: bool(number >> at & 1) for at, voter in enumerate(joint.voting)}
+        votes = {voter: Vote.GRANTED for at, voter in enumerate(joint.voting) if number >> at & 1}
         if tally(joint, votes) is Tally.WON:
-            others = {voter: not vote for voter, vote in votes.items()}
+            others = {voter: Vote.GRANTED for voter in joint.voting if voter not in votes}
             for half in (Members(tuple(new)), Members(tuple(old)), joint):
                 assert tally(half, others) is not Tally.WON
 
 
+@pytest.mark.parametrize(
+    ("new", "old"),
+    [("ab", ""), ("abc", ""), ("abcd", ""), ("ab", "a"), ("abc", "ab"), ("abcd", "de")],
+)
+def test_a_majority_elects_if_its_full_votes_overlap_every_commit(new: str, old: str) -> None:
+    members = Members(tuple(map(NodeId, new)), (), tuple(map(NodeId, old)))
+    halves = [half for half in (members.voters, members.outgoing) if half]
+    commits = [each for half in halves for each in combinations(half, len(half) // 2 + 1)]
+    for cast in product(Vote, repeat=len(members.voting)):
+        votes = dict(zip(members.voting, cast, strict=True))
+        refused = {voter for voter in votes if votes[voter] is Vote.REFUSED}
+        is_unique = all(2 * len(refused.intersection(half)) < len(half) for half in halves)
+        is_complete = all(Vote.GRANTED in map(votes.get, commit) for commit in commits)
+        assert tally(members, votes) is (Tally.WON if is_unique and is_complete else Tally.LOST)
+
+
 def test_without_voters_no_candidate_wins() -> None:
-    assert tally(Members(()), {NodeId("n1"): True}) is not Tally.WON
+    assert tally(Members(()), {NodeId("n1"): Vote.GRANTED}) is not Tally.WON
 
 
 # -- backtracking ----------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from quorumlog.replication.catch_up.resync import ResyncMarker, write_marker
 from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse, VoteResponse
+from quorumlog.replication.core.quorum import Vote
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId, Term
 from sim.raft.memory_log import MemoryLog, batches_of
@@ -29,19 +30,29 @@ from support.waiting import until
 
 @pytest.mark.parametrize("pre", [True, False], ids=["pre-vote", "vote"])
 @pytest.mark.parametrize("force", [True, False], ids=["ordered", "by itself"])
-def test_a_recovering_member_grants_no_vote_of_any_kind(pre: bool, force: bool) -> None:
+def test_a_recovering_member_grants_only_weak_votes(pre: bool, force: bool) -> None:
     core, _ = make_core([1], term=2)
     core.recovering = True
     core.receive(A, vote_request(3, 9, 2, pre=pre, force=force), 1.0)
     (answer,) = sent_to(core.take_ready(), A)
     assert isinstance(answer, VoteResponse)
-    assert not answer.granted
-    assert core.vote is None
+    assert answer.vote is Vote.WEAK
+    assert core.vote == (None if pre else A)
     core.recovered()
     core.receive(A, vote_request(4, 9, 2, pre=pre, force=force), 1.0)
     (answer,) = sent_to(core.take_ready(), A)
     assert isinstance(answer, VoteResponse)
-    assert answer.granted
+    assert answer.vote is Vote.GRANTED
+
+
+@pytest.mark.parametrize(("last_index", "vote"), [(1, Vote.REFUSED), (2, Vote.WEAK)])
+def test_a_weak_vote_requires_only_the_committed_batches(last_index: int, vote: Vote) -> None:
+    core, _ = make_core([1, 1, 2], term=2, commit_index=2)
+    core.recovering = True
+    core.receive(A, vote_request(3, last_index, 1), 1.0)
+    (answer,) = sent_to(core.take_ready(), A)
+    assert isinstance(answer, VoteResponse)
+    assert answer.vote is vote
 
 
 # -- until when ------------------------------------------------------------------------------------

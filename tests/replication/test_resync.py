@@ -311,7 +311,7 @@ async def test_a_leader_that_finds_corruption_while_reading_for_a_follower_resyn
 
 @pytest.mark.long
 @simulated
-async def test_a_resyncing_replica_grants_no_vote() -> None:
+async def test_a_resyncing_replica_does_not_elect_one_intact_replica_of_three() -> None:
     cluster, leader = await cluster_with()
     lost = follower_of(cluster, leader)
     report_damage(cluster, lost)
@@ -337,6 +337,21 @@ async def test_a_resyncing_replica_grants_no_vote() -> None:
     new = next(replica for replica in here(cluster) if replica.serving)
     assert replica_on(cluster, lost) is not new
     await until(lambda: has_recovered(cluster, lost, new))
+    await cluster.close()
+
+
+@pytest.mark.parametrize("size", [2, 4])
+@simulated
+async def test_half_of_the_replicas_refill_the_other_half(size: int) -> None:
+    cluster, leader = await cluster_with(5, size)
+    values = list(values_of(leader))
+    lost = [cluster.node_of(leader), follower_of(cluster, leader)][: size // 2]
+    for node in lost:
+        report_damage(cluster, node)
+        del cluster.replicas[node]
+    new = await cluster.leader()
+    await until(lambda: all(has_recovered(cluster, node, new) for node in lost))
+    assert values_of(new) == values
     await cluster.close()
 
 

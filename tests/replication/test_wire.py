@@ -46,7 +46,7 @@ def append_requests(draw: st.DrawFn) -> AppendRequest:
 
 messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(VoteRequest, terms, indexes, terms, st.booleans(), st.booleans()),
-    st.builds(VoteResponse, terms, st.booleans(), st.booleans()),
+    st.builds(VoteResponse, terms, st.booleans(), st.booleans(), st.booleans()),
     st.builds(AppendResponse, terms, st.booleans(), indexes, indexes, indexes, terms, numbers),
     st.builds(TimeoutNow, terms),
     append_requests(),

@@ -423,7 +423,7 @@ class Checker(ConvergenceChecks):
     def _check_voter(self, node: NodeId, group: RaftGroupId, message: VoteResponse) -> None:
         host, seen = self._nodes[node].host, self._seen[node, group]
         replica = host.replicas.get(group) if host is not None else None
-        if seen.forgotten and replica is not None:
+        if seen.forgotten and replica is not None and not message.weak:
             action = f"votes in term {message.term}"
             check_recovered(node, self.history(group), seen.forgotten, replica.log, action)
 
