@@ -1,5 +1,6 @@
 """The settings of one log."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
@@ -46,6 +47,9 @@ class LogConfig:
         keys: the key ring. New segments are encrypted with its active key, and encrypted ones are
             read with the key that they name. None, or no active key: new segments are not
             encrypted.
+        is_segment_full: seals a segment below ``segment_bytes``, for limits that change while the
+            log is open. It gets the bytes and the offsets that the active segment contains, once
+            per ``index_interval_bytes``, on the thread that appends.
     """
 
     segment_bytes: int = DEFAULT_SEGMENT_BYTES
@@ -56,6 +60,7 @@ class LogConfig:
     fsync_interval_s: float = 0.1
     max_open_segments: int = 1024
     keys: "KeyRing | None" = None
+    is_segment_full: Callable[[int, int], bool] | None = None
 
     def __post_init__(self) -> None:
         convert_fields(self)

@@ -17,6 +17,9 @@ from quorumlog.types import Offset
 ROLLS_PER_LIMIT: Final = 4
 """The active segment is rolled when it contains a limit divided by this."""
 
+_MIN_FULL_BYTES: Final = 1024 * 1024
+"""Appends roll no smaller segment, or a small limit would cost a file for each batch."""
+
 
 class SegmentExtent(Protocol):
     """What retention needs to know of a segment, see
@@ -107,14 +110,23 @@ def should_roll(active: SegmentExtent, limits: Retention, now_ms: int) -> bool:
     if active.first_timestamp_ms is None:
         return False
     age_s = None if limits.age_s is None else limits.age_s / ROLLS_PER_LIMIT
-    return (
-        _is_older(active.first_timestamp_ms, age_s, now_ms)
-        or (limits.bytes is not None and active.size_bytes * ROLLS_PER_LIMIT >= limits.bytes)
-        or (
-            limits.records is not None
-            and (active.next_offset - active.base_offset) * ROLLS_PER_LIMIT >= limits.records
-        )
-    )
+    if _is_older(active.first_timestamp_ms, age_s, now_ms):
+        return True
+    return _has_quarter(limits, active.size_bytes, active.next_offset - active.base_offset)
+
+
+def is_segment_full(limits: Retention, size_bytes: int, records: int) -> bool:
+    """Whether an append rolls the active segment, without waiting for the next check of retention.
+
+    By then one segment could fill the disk, and its newest records would keep it there for ever.
+    """
+    return size_bytes >= _MIN_FULL_BYTES and _has_quarter(limits, size_bytes, records)
+
+
+def _has_quarter(limits: Retention, size_bytes: int, records: int) -> bool:
+    if limits.bytes is not None and size_bytes * ROLLS_PER_LIMIT >= limits.bytes:
+        return True
+    return limits.records is not None and records * ROLLS_PER_LIMIT >= limits.records
 
 
 def _is_older(timestamp_ms: int, age_s: float | None, now_ms: int) -> bool:

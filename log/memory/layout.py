@@ -199,6 +199,7 @@ class Layout:
             has_other_key
             or segment.end + size_bytes > self._max_end
             or self._time_left_ms(segment, now_ms) <= 0
+            or self._is_full(segment)
         ):
             segment = self._add_segment(now_ms)
         index = segment.index
@@ -361,6 +362,11 @@ class Layout:
     def _find_only_append(self) -> None:
         work = self.pending[0] if len(self.pending) == 1 and not self.taken else None
         self.only_append = work if isinstance(work, AppendWork) else None
+
+    def _is_full(self, active: Segment) -> bool:
+        is_full = self._config.is_segment_full
+        offsets = self.end_offset - active.header.base_offset
+        return is_full is not None and is_full(active.end - DATA_START, offsets)
 
     def _time_left_ms(self, segment: Segment, now_ms: int) -> float:
         """The time until ``segment`` is too old for more batches."""

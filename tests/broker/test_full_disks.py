@@ -7,11 +7,13 @@ from dataclasses import replace
 import pytest
 
 from broker.reconcilers.cleaning.test_retention import Kept
+from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.errors import DiskFull, LogFenced, OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig
+from support.moving_cluster import SETTINGS, TOPIC, MovingCluster
 from support.replica_cluster import draft
 from support.virtual_time import simulated
 
@@ -175,3 +177,27 @@ async def test_a_leader_with_a_full_disk_transfers_its_leadership_to_a_node_with
         await small.produce(4 * DISK_BYTES)
     assert small.refused
     await small.stop()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limit", [{"retention_bytes": 1 << 20}, {"retention_records": 4}])
+def test_a_disk_that_is_smaller_than_a_segment_does_not_stay_full(limit: dict[str, int]) -> None:
+    disk_bytes, record = 8 << 20, bytes(200_000)
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1")
+        node = await cluster.led()
+        replica = cluster.replica(node, cluster.group)
+        change = pb.AlterTopic(name=TOPIC, config=pb.TopicConfig(**limit))
+        await cluster.order(pb.Command(alter_topic=change))
+        await asyncio.sleep(1)
+        node.disk.capacity_bytes = disk_bytes
+        while replica.log.end_offset * len(record) < 3 * disk_bytes:
+            unique = draft(b"%d" % replica.log.end_offset + record)
+            try:
+                await node.process.context().run(replica.propose, unique)
+            except DiskFull:
+                await asyncio.sleep(0.1)
+
+    settings = replace(SETTINGS, log=LogConfig(), retention=RetentionConfig(interval_s=INTERVAL_S))
+    MovingCluster(3, settings).run(scenario)

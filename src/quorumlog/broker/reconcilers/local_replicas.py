@@ -21,6 +21,7 @@ batches that it has acknowledged.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import cache, partial
 from typing import Final
 
@@ -41,6 +42,7 @@ from quorumlog.errors import (
     QuorumlogError,
     StorageError,
 )
+from quorumlog.log.cleaning.retention import is_segment_full
 from quorumlog.log.config import LogConfig
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.protocol.topic_config import TopicConfig
@@ -505,6 +507,7 @@ class LocalReplicaReconciler:
         group = partition.group
         self.machines[group] = machine = self._new_machine(group)
         self._opened_with[group] = config
+        config = replace(config, is_segment_full=partial(self._is_segment_full, group))
         # A replica that was added later gets the configuration from the group's leader.
         is_member = self._node_id in partition.replicas
         members = Members(partition.replicas if is_member else ())
@@ -520,6 +523,15 @@ class LocalReplicaReconciler:
             self._elections.add(
                 replica, is_preferred=self._first_leader(partition) == self._node_id
             )
+
+    def _is_segment_full(self, group: RaftGroupId, size_bytes: int, records: int) -> bool:
+        """Uses the present limits of the topic, so that changing them reopens no partition."""
+        try:
+            config = self._metadata.topic_of(group).config
+        except KeyError:
+            return False  # the topic was deleted
+        limits = (config.retention, config._local_retention)
+        return any(is_segment_full(each, size_bytes, records) for each in limits)
 
     def _first_leader(self, partition: PartitionInfo) -> NodeId:
         """The first replica of a new partition that can lead it now. Otherwise the others would
