@@ -51,10 +51,10 @@ from quorumlog.discovery.wire.messages import Address
 from quorumlog.discovery.wire.serf_messages import KeyAnswer
 from quorumlog.errors import (
     Closed,
-    ConfigError,
     DuplicateNode,
     InvariantViolation,
     QuorumlogError,
+    Unavailable,
 )
 from quorumlog.ports import Member, MemberState
 from quorumlog.runtime.logger import get_logger
@@ -136,8 +136,9 @@ class Gossip:
         this is the resolver of the system. With ``keys``, all messages are encrypted, with nonces
         from ``random_bytes``.
 
-        Raises ``AddressInUse``, ``ConfigError`` for an invalid address or seed, and
-        ``InvalidArgument`` for an invalid name or tags.
+        Raises ``AddressInUse``, ``Unavailable`` if ``advertise`` cannot be resolved,
+        ``ConfigError`` for an invalid port or seed, and ``InvalidArgument`` for an invalid name or
+        tags.
         """
         config = config or GossipConfig.lan()
         resolver = resolver or SystemResolver()
@@ -423,6 +424,10 @@ async def _advertised(bound: Address, advertise: Address | None, resolver: Resol
     try:
         addresses = await resolver.addresses(advertise[0], advertise[1] or bound[1])
     except OSError as error:
-        raise ConfigError(f"the address to advertise, {advertise[0]}, is unknown") from error
+        # Not a ConfigError: the name server may only be late, and a later start then succeeds.
+        raise Unavailable(
+            f"the gossip address to advertise, {advertise[0]}, cannot be resolved ({error}): "
+            "check the name and the name server"
+        ) from error
     host = best_address([address for address, _ in addresses], bound[0])
     return host, advertise[1] or bound[1]

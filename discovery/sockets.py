@@ -22,8 +22,8 @@ _MAPPED: Final = "::ffff:"
 def bind_pair(host: str, port: int) -> tuple[socket.socket, socket.socket]:
     """Return a bound UDP socket and a listening TCP socket with the same port.
 
-    Port 0 uses any free one. Raises ``AddressInUse``, and ``ConfigError`` if this machine does not
-    have the address.
+    Port 0 uses any free one. Raises ``ConfigError`` for a malformed address, and ``AddressInUse``
+    for one that cannot be used now. During a boot, its name or its interface may not exist yet.
     """
     check_port(host, port)
     for _ in range(_BIND_TRIES if port == 0 else 1):
@@ -134,7 +134,9 @@ def _is_for_both(bound: socket.socket) -> bool:
 def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
     try:
         family = socket.getaddrinfo(host, port, type=kind, flags=socket.AI_PASSIVE)[0][0]
-    except (OSError, UnicodeError) as error:
+    except OSError as error:
+        raise _unusable(host, port, error) from error
+    except UnicodeError as error:
         raise ConfigError(f"the gossip address {host}:{port} cannot be used: {error}") from error
     bound = socket.socket(family, kind)
     try:
@@ -148,8 +150,15 @@ def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
         bound.close()
         if error.errno == errno.EADDRINUSE:
             raise _in_use(host, port) from error
-        raise ConfigError(f"the gossip address {host}:{port} cannot be used: {error}") from error
+        raise _unusable(host, port, error) from error
     return bound
+
+
+def _unusable(host: str, port: int, error: OSError) -> AddressInUse:
+    return AddressInUse(
+        f"the gossip address {host}:{port} cannot be used: {error}: choose an address of this "
+        "machine"
+    )
 
 
 def _in_use(host: str, port: int) -> AddressInUse:

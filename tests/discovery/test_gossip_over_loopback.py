@@ -16,7 +16,14 @@ from quorumlog.discovery.streams import ping, push_pull
 from quorumlog.discovery.wire.codec import encode_push_pull
 from quorumlog.discovery.wire.envelope import Envelope
 from quorumlog.discovery.wire.messages import Ping, PushPull
-from quorumlog.errors import AddressInUse, Closed, ConfigError, InvalidArgument, ProtocolError
+from quorumlog.errors import (
+    AddressInUse,
+    Closed,
+    ConfigError,
+    InvalidArgument,
+    ProtocolError,
+    Unavailable,
+)
 from quorumlog.ports import MemberState
 from support.gossip_members import Start, address_of, alive_members, member_of
 from support.waiting import until
@@ -115,8 +122,25 @@ async def test_udp_port_in_use_raises_error_with_address(start: Start) -> None:
             await start("one", bind=taken.getsockname())
 
 
-async def test_bind_to_address_of_another_machine_raises_config_error(start: Start) -> None:
-    with pytest.raises(ConfigError, match=r"192\.0\.2\.1"):
+async def test_name_that_cannot_be_resolved_is_no_config_error(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve = socket.getaddrinfo
+
+    def without_names(host: str, port: int, **options: int) -> object:
+        if host == "localhost":
+            raise socket.gaierror(socket.EAI_AGAIN, "no name server")
+        return resolve(host, port, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", without_names)
+    with pytest.raises(AddressInUse, match="no name server"):
+        await start("one", bind=("localhost", 0))
+    with pytest.raises(Unavailable, match="no name server"):
+        await start("one", advertise=("localhost", 0))
+
+
+async def test_bind_to_address_that_machine_lacks_is_no_config_error(start: Start) -> None:
+    with pytest.raises(AddressInUse, match=r"192\.0\.2\.1"):
         await start("one", bind=("192.0.2.1", 0))
 
 
