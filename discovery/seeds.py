@@ -125,6 +125,12 @@ class SeedFinder:
         self._logged_own: set[str] = set()
         self._is_own: dict[str, bool] = {}
         """Whether each seed was only this node itself in the last attempt."""
+        self._addresses: dict[str, list[Address]] = {}
+
+    @property
+    def addresses(self) -> set[Address]:
+        """The addresses that the seeds had when they were last resolved."""
+        return {address for found in self._addresses.values() for address in found}
 
     @property
     def tried(self) -> bool:
@@ -168,7 +174,7 @@ class SeedFinder:
         reason: Exception | None = None
         try:
             async with asyncio.timeout(self._config.stream_timeout_s):
-                addresses = await self._resolve(seed)
+                addresses = self._addresses[text] = await self._resolve(seed)
         except Exception as error:  # an error in a resolver must not end the attempts
             reason = error
         contact = self._contact_any if seed.kind is SeedKind.MEMBER else self._contact_all

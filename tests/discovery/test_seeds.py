@@ -154,6 +154,7 @@ async def test_seeds_are_tried_after_all_addresses_failed_or_one_answered() -> N
     assert not calls.finder.tried
     await calls.until(lambda: calls.finder.tried)
     assert {*calls.called} == {IPV4, IPV6, OTHER}
+    assert calls.finder.addresses >= {IPV4, IPV6, OTHER}
     assert before == [False] * 3
     assert OTHER in calls.members
     assert not calls.finder.only_this_node

@@ -28,6 +28,7 @@ class Seeds:
 
     tried: bool = True
     only_this_node: bool = True
+    addresses: tuple[tuple[str, int], ...] = ()
 
 
 class World:
@@ -97,7 +98,7 @@ class View:
             Member(
                 f"n{other}",
                 "sim",
-                0,
+                other,
                 MemberState.SUSPECT if other in world.suspects else MemberState.ALIVE,
                 {
                     "id": world.disks[other].node_id,
@@ -452,6 +453,21 @@ async def test_a_node_that_sees_two_clusters_waits_and_logs_this() -> None:
     warnings = [entry for entry in logs if entry["event"] == "two_clusters_seen"]
     assert [entry["clusters"] for entry in warnings] == [["x", "y"]] * 4
     assert not [entry for entry in logs if entry["event"] == "waiting_for_nodes"]
+
+
+@simulated
+async def test_a_node_joins_the_cluster_of_its_seed_although_another_finds_it_first() -> None:
+    world = World(1, [0, 0, 0], 0.0)
+    world.is_healthy = True
+    for index, cluster_id in ((1, "unrelated"), (2, "meant")):
+        world.disks[index] = replace(world.disks[index], cluster_id=cluster_id)
+    world.seeds[0] = Seeds(tried=False, only_this_node=False, addresses=(("sim", 2),))
+    world.start(0)
+    world.start(1)
+    await asyncio.sleep(5)
+    world.start(2)
+    await asyncio.sleep(5)
+    assert world.disks[0].cluster_id == "meant"
 
 
 @pytest.mark.parametrize(("expect", "says"), [(1, False), (3, False), (2, True), (4, True)])

@@ -51,6 +51,7 @@ class _TriedSeeds:
 
     only_this_node: bool
     tried: bool = True
+    addresses: tuple[tuple[str, int], ...] = ()
 
 
 class RandomViews:

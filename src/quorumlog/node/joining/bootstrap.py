@@ -26,7 +26,7 @@ expects 1 would ask no other node, so it forms a cluster only if no seed is anot
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -79,6 +79,11 @@ class Seeds(Protocol):
     """The addresses at which a node looks for others."""
 
     @property
+    def addresses(self) -> Collection[tuple[str, int]]:
+        """The IP addresses and ports to which they resolve."""
+        ...
+
+    @property
     def tried(self) -> bool:
         """Whether each address was tried once. The membership then has the nodes that responded."""
         ...
@@ -92,6 +97,7 @@ class Seeds(Protocol):
 class NoSeeds:
     """The ``Seeds`` of a node without any."""
 
+    addresses = ()
     tried = True
     only_this_node = True
 
@@ -186,13 +192,21 @@ class Bootstrap:
             return
         clusters = self._clusters()
         if len(clusters) == 1:
-            await self._join()
-        elif not clusters and self._expect and self._may_form():
+            await self._join(*clusters)
+        elif not self._in_clusters() and self._expect and self._may_form():
             await self._propose()
 
     def _clusters(self) -> set[str]:
-        """Return the ids of the clusters that gossip shows."""
-        return {member.tags["cluster"] for member in self._in_clusters()}
+        """Return the ids of the clusters that this node may be meant to join.
+
+        Gossip also shows unrelated clusters, if one of their nodes, or this one, has the address of
+        a failed member. So the seeds decide. Other nodes count only if no seed is in a cluster.
+        """
+        members, addresses = self._in_clusters(), self._seeds.addresses
+        seeds = [member for member in members if (member.address, member.port) in addresses]
+        if not seeds and not self._seeds.tried:
+            return set()
+        return {member.tags["cluster"] for member in seeds or members}
 
     def _may_form(self) -> bool:
         """Whether this node would know an existing cluster by now, so that it may form one."""
@@ -215,13 +229,13 @@ class Bootstrap:
             and member.tags["id"] != self.identity.node_id
         ]
 
-    async def _join(self) -> None:
+    async def _join(self, cluster_id: str) -> None:
         """Send a join request to one node of the cluster after the other until one succeeds."""
         failure: QuorumlogError | None = None
         for member in self._in_clusters():
-            request = peer_pb2.JoinRequest(
-                cluster_id=member.tags["cluster"], node=_member(self._seat)
-            )
+            if member.tags["cluster"] != cluster_id:
+                continue
+            request = peer_pb2.JoinRequest(cluster_id=cluster_id, node=_member(self._seat))
             try:
                 reply = await self._calls.call(member.tags["rpc"], "Join", request)
             except QuorumlogError as error:
