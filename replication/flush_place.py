@@ -173,6 +173,7 @@ class FlushRunner:
             return flushed
 
         began_s = clock.monotonic_s()
+        running: asyncio.Future[Flushed]
         if not (is_small and place.allows_loop(began_s, log if follows_itself else None)):
             running = asyncio.ensure_future(executor.run(timed))
             return self._follow(running, ended, began_s, lambda: took_s)
