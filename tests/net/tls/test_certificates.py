@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import ssl
+import threading
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
@@ -122,6 +123,25 @@ async def test_a_node_warns_once_in_the_last_fifth_of_the_lifetime(
         with suppress(asyncio.CancelledError):
             await watching
     assert [each["event"] for each in logs] == ["certificate_expires"] * warnings
+
+
+async def test_the_event_loop_of_a_node_does_not_wait_for_the_files(ours, monkeypatch):
+    certificates = NodeCertificates(ours.issue("node", "127.0.0.1"))
+    old, read_bytes = certificates.current(WAIT_S), Path.read_bytes
+    hangs, works = threading.Event(), threading.Event()
+
+    def hanging(path):
+        assert threading.current_thread() is not threading.main_thread()
+        hangs.set()
+        works.wait(WAIT_S)
+        return read_bytes(path)
+
+    with monkeypatch.context() as patches:
+        patches.setattr(Path, "read_bytes", hanging)
+        assert certificates.current() is old
+        assert hangs.wait(WAIT_S)
+        assert certificates.current() is old
+        works.set()
 
 
 def names_after_handshake(server_context, client: TlsSession) -> list[str | None]:

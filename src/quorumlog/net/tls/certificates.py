@@ -3,7 +3,8 @@
 Certificates are replaced while nodes and clients run. A wrong file must not take a node out of its
 cluster, so each new connection calls :meth:`Certificates.current`:
 
-1. It reads the files. Usually they are unchanged, and it returns what is in use.
+1. It reads the files. Usually they are unchanged, and it returns what is in use. The event loop of
+   a node leaves the reading to a thread, because their disk may hang.
 2. Otherwise a thread loads them, and tries them in handshakes with itself: with OpenSSL, which says
    what is wrong, and with gRPC, which accepts less. That is a *trial*.
 3. If both work, they are used from then on. If not, the old ones stay, and a warning says why.
@@ -31,11 +32,15 @@ from quorumlog.net.tls.grpc_trial import try_as_client, try_as_node
 from quorumlog.net.tls.pem import Pem
 from quorumlog.net.tls.session import TlsSession
 from quorumlog.net.tls.settings import NODE_NAME, Tls
+from quorumlog.runtime.calling_thread import is_in_loop
 from quorumlog.runtime.lifetimes import Lifetime, in_use
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 
 WATCH_INTERVAL_S: Final = 5.0
+
+_COMPARE_INTERVAL_S: Final = 0.05
+"""A node starts a thread for reading the files at most this often."""
 
 _RETRY_S: Final = 1.0
 """Files that were refused are checked again after this time: a certificate may become valid."""
@@ -249,7 +254,19 @@ class NodeCertificates(Certificates):
         self.mode = mode or "require"
         self.asks_clients = asks_clients
         self._host = host
+        self._comparing: threading.Thread | None = None
+        self._comparisons = RateLimit(_COMPARE_INTERVAL_S)
         super().__init__(files)
+
+    def current(self, wait_s: float = 0.0) -> Loaded:
+        if wait_s or not is_in_loop():
+            return super().current(wait_s)
+        is_comparing = self._comparing is not None and self._comparing.is_alive()
+        if not is_comparing and self._comparisons.allows(time.monotonic()):
+            self._comparing = threading.Thread(target=super().current, name="tls-compare")
+            with suppress(RuntimeError):  # no thread can be started now
+                self._comparing.start()
+        return self._loaded
 
     @property
     def accepts_clear_text(self) -> bool:
