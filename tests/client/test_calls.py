@@ -136,7 +136,7 @@ async def test_a_fetch_can_wait_longer_than_the_limit_of_an_attempt() -> None:
         await client.fetch("t", 0, 0)
         calls = len(cluster.calls)
         assert await client.fetch("t", 0, 0, max_wait_s=20.0) == []
-        assert len(cluster.calls) == calls + 1
+        assert [method for _, method in cluster.calls[calls:]].count("Fetch") == 1
 
 
 @pytest.mark.long

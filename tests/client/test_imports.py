@@ -47,7 +47,7 @@ print(*sys.modules)
 def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     command = [sys.executable, "-c", SCRIPT, f"file:{tmp_path}?exclusive=1"]
     modules = set(subprocess.check_output(command, text=True, timeout=60).split())
-    assert count_own_modules(modules) <= 409
+    assert count_own_modules(modules) <= 410
     rare = [
         *("api.backup_service", "api.quotas_service", "broker.admin.cluster"),
         *("broker.groups.queue_server", "broker.reconcilers.placement.balance"),

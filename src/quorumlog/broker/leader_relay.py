@@ -5,7 +5,7 @@ serve it, and none forwards it again, so a request cannot go in circles.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import cycle
@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.peer_calls import PeerCalls
+from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.broker.response_memory import (
     Hold,
 )
@@ -21,6 +21,7 @@ from quorumlog.broker.translation import NO_METHODS, translated
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (
     LogFenced,
+    NotFound,
     NotLeader,
     OutcomeUnknown,
     Overloaded,
@@ -34,7 +35,9 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.tasks import Tasks
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
@@ -51,6 +54,9 @@ _LAST_NUMBER: Final = (1 << 32) - 2
 """A producer that has reached this request number is replaced. A request uses at most two
 numbers."""
 
+_THIS_NODE: Final = ""
+"""Stands for the address of this node."""
+
 T = TypeVar("T")
 
 
@@ -62,6 +68,46 @@ class _Producer:
     request_number: int = 0
 
 
+class _WatchedPeers:
+    """The ``WatchedCluster`` of a node. For the partitions that it has, it is its own witness."""
+
+    def __init__(self, broker: Broker, calls: PeerCalls) -> None:
+        self._broker = broker
+        self._calls = calls
+
+    async def probe(self, address: str, topic: str) -> pb.Metadata:
+        return await self._ask(address, [topic])
+
+    def witnesses(self, partition: Partition | None, suspect: str) -> list[str]:
+        try:
+            replicas = self._broker.metadata.partition(*partition).replicas if partition else ()
+        except NotFound:
+            return []
+        if self._broker.node_id in replicas:
+            return [_THIS_NODE]
+        nodes = map(self._broker.metadata.node, replicas)
+        return [node.address for node in nodes if node is not None and node.address != suspect]
+
+    async def leaders(self, witness: str, topics: Sequence[str]) -> dict[Partition, str]:
+        if witness != _THIS_NODE:
+            return elected_leaders(await self._ask(witness, topics))
+        metadata, leaders = self._broker.metadata, {}
+        for topic in topics:
+            for each in metadata.topic(topic).partitions:
+                status = self._broker.partition_status(each.group)
+                leader = metadata.node(status.leader) if status.leader and status.term else None
+                if leader is not None:
+                    leaders[topic, each.partition] = leader.address
+        return leaders
+
+    async def _ask(self, address: str, topics: Sequence[str]) -> pb.Metadata:
+        request = pb.MetadataRequest(topics=topics)
+        found: pb.Metadata = await self._calls.call(
+            address, "GetMetadata", request, QUICK_TIMEOUT_S
+        )
+        return found
+
+
 class LeaderRelay:
     """The way to the leader of any partition, for services whose clients do not look for leaders.
     It retries for :data:`RETRY_BUDGET_S`."""
@@ -69,6 +115,7 @@ class LeaderRelay:
     def __init__(self, broker: Broker, calls: PeerCalls) -> None:
         self._broker = broker
         self._calls = calls
+        self._watch = LeaderWatch(_WatchedPeers(broker, calls), Tasks())
         self._free: list[_Producer] = []
         self._producers = 0
 
@@ -196,8 +243,9 @@ class LeaderRelay:
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + RETRY_BUDGET_S + held_s
+        others = sorted(self._other_replicas(topic, partition, topic_id), key=self._watch.is_silent)
         # None means this node, which is tried first.
-        turns = cycle((None, *self._other_replicas(topic, partition, topic_id)))
+        turns = cycle((None, *others))
         address = next(turns)
         # The last node that gave no answer. Others may still name it as the leader.
         silent: str | None = None
@@ -205,8 +253,11 @@ class LeaderRelay:
         is_write, doubt = doubt is not None, doubt or Doubt()
         while True:
             limit_s = min(_ATTEMPT_S + held_s, max(deadline_s - loop.time(), _PAUSE_S))
+            wait = Wait(
+                self._watch if address else None, address or _THIS_NODE, (topic, partition), held_s
+            )
             try:
-                async with asyncio.timeout(limit_s):
+                async with asyncio.timeout(limit_s), wait:
                     return await (remotely(address, limit_s) if address else locally())
             except TimeoutError:
                 failure: QuorumlogError = OutcomeUnknown("the partition has not responded")
@@ -217,6 +268,13 @@ class LeaderRelay:
             if not _can_retry(failure):
                 raise doubt.verdict(failure)
             hint = failure.leader if isinstance(failure, NotLeader) else None
+            # A node without a replica keeps naming the preferred leader, even a silent one.
+            if hint and address is None and self._watch.is_silent(hint):
+                hint = None
+            if wait.successor in others:
+                hint = wait.successor
+            elif wait.successor:
+                turns = cycle((None, *others))  # this node leads now, or knows the new replica
             has_no_answer = isinstance(failure, OutcomeUnknown) or type(failure) is Unavailable
             if has_no_answer:
                 silent = address

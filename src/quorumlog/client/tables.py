@@ -131,9 +131,10 @@ class TableCalls:
         for address in replicas:
             if self._avoided.get(address, 0.0) <= self.clock.monotonic_s():
                 try:
-                    response = await self.nodes.call_once(
-                        address, TABLES_SERVICE + method, request, kind, FIRST_ATTEMPT_TIMEOUT_S
-                    )
+                    async with self.nodes.at_any(address):
+                        response = await self.nodes.call_once(
+                            address, TABLES_SERVICE + method, request, kind, FIRST_ATTEMPT_TIMEOUT_S
+                        )
                 except InvalidArgument:
                     raise
                 except QuorumlogError:

@@ -70,11 +70,12 @@ class MetadataProposer:
             OutcomeUnknown: the command was sent, but there was no answer.
         """
         encoded = command.SerializeToString(deterministic=True)
+        is_repeatable = command == BARRIER or command.HasField("allocate_producer")
         loop = asyncio.get_running_loop()
         deadline = loop.time() + _TIMEOUT_S
         while True:
             try:
-                return raise_for(await self._propose_once(encoded))
+                return raise_for(await self._propose_once(encoded, is_repeatable))
             except (NotLeader, Unavailable) as error:
                 if loop.time() + _RETRY_S > deadline:
                     raise Unavailable(
@@ -149,7 +150,7 @@ class MetadataProposer:
         """Like :meth:`propose_here`, but raises the error with which the metadata refused it."""
         return raise_for(await self.propose_here(command.SerializeToString(deterministic=True)))
 
-    async def _propose_once(self, encoded: bytes) -> metadata_pb2.Result:
+    async def _propose_once(self, encoded: bytes, is_repeatable: bool) -> metadata_pb2.Result:
         replica = self._replica()
         if replica.serving:
             try:
@@ -159,7 +160,32 @@ class MetadataProposer:
         leader = replica.core.leader_id
         if leader is None or leader == self._node_id:
             raise NotLeader("the metadata's Raft group has no leader now")
-        return metadata_pb2.Result.FromString(await self._calls.propose(leader, encoded))
+        forwarding = self._calls.propose(leader, encoded)
+        if is_repeatable:
+            forwarding = _while_led_by(leader, replica, forwarding)
+        return metadata_pb2.Result.FromString(await forwarding)
+
+
+async def _while_led_by(leader: NodeId, replica: Replica, call: Awaitable[bytes]) -> bytes:
+    """Await ``call``, but raise NotLeader once ``replica`` knows a successor. A silent
+    leader would otherwise hold the call until its timeout."""
+    loop = asyncio.get_running_loop()
+
+    def check() -> None:
+        nonlocal timer
+        if replica.core.leader_id in (None, leader):
+            timer = loop.call_later(_RETRY_S, check)
+        else:
+            limit.reschedule(0)
+
+    timer = loop.call_later(_RETRY_S, check)
+    try:
+        async with asyncio.timeout(None) as limit:
+            return await call
+    except TimeoutError:
+        raise NotLeader("the metadata's leader was replaced before it responded") from None
+    finally:
+        timer.cancel()
 
 
 async def wait_for_metadata(

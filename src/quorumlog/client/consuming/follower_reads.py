@@ -127,9 +127,10 @@ class FollowerReads:
         delays_s = iter(_CATCH_UP_DELAYS_S)
         while True:
             try:
-                response = await self._services.nodes.call_once(
-                    address, LOG_SERVICE + "Fetch", request, pb.FetchResponse, limit_s
-                )
+                async with self._services.nodes.at_any(address):
+                    response = await self._services.nodes.call_once(
+                        address, LOG_SERVICE + "Fetch", request, pb.FetchResponse, limit_s
+                    )
                 fetched = FetchedPages.of(request, response, self._services.nodes.metrics)
                 if fetched.next_offset > offset or offset >= self._end_offset:
                     return fetched

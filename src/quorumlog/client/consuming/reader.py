@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final, Generic
 
 from quorumlog._dataclasses import dataclass
@@ -44,6 +45,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.log.format.page import pages_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.cursor import Position
@@ -64,7 +66,8 @@ _TIMER_STEP_S: Final = 0.001
 """Timers count in milliseconds, and may fire this much too early."""
 
 SILENCE_LIMIT_S: Final = 15.0
-"""A stream without a message for this time is broken: a leader sends a heartbeat every 5 s."""
+"""A stream without a message for this time is broken: a leader sends a heartbeat every 5 s. If
+another node leads, the client's ``LeaderWatch`` ends the stream long before."""
 
 SHORTEST_SILENCE_S: Final = 10.0
 """The smallest such limit, for a reader whose retry timeout is below ``SILENCE_LIMIT_S``."""
@@ -376,9 +379,10 @@ class PartitionReader(Generic[V]):
             self.topic, self.partition, self._fetched_offset, size_bytes, 0, wanted
         )
         request.topic_id = self._topic_id
-        response = await self._services.nodes.connection(address).unary(
-            LOG_SERVICE + "Fetch", request, pb.FetchResponse, self._silence_limit_s
-        )
+        async with self._wait_at(address):
+            response = await self._services.nodes.connection(address).unary(
+                LOG_SERVICE + "Fetch", request, pb.FetchResponse, self._silence_limit_s
+            )
         self._budget.note_node(address, has_allowance=response.has_allowance)
         return self._accept(response) and self._has_caught_up(response)
 
@@ -405,7 +409,7 @@ class PartitionReader(Generic[V]):
         self, stream: Stream[pb.FetchResponse], address: str
     ) -> pb.FetchResponse | None:
         try:
-            async with asyncio.timeout(self._silence_limit_s):
+            async with asyncio.timeout(self._silence_limit_s), self._wait_at(address):
                 return await stream.receive()
         except TimeoutError as error:
             raise self._silence_of(address) from error
@@ -418,25 +422,38 @@ class PartitionReader(Generic[V]):
         request = self._request(follow=True)
         request.max_bytes = min(request.max_bytes, tail.MAX_UNREAD_BYTES)
         request.max_lag_bytes = tail.MAX_LAG_BYTES
-        subscription = self._services.tails.subscribe(address, request, self._accept_at_end)
+        wait = self._wait_at(address)
+
+        def accept(response: pb.FetchResponse) -> bool:
+            wait.heard()
+            return self._accept_at_end(response)
+
+        subscription = self._services.tails.subscribe(address, request, accept)
         self._budget.following[self.account] = subscription.cancel
-        began_s = self._clock.time()
         try:
-            while not subscription.ended.is_set():
-                silent_s = self._clock.time() - max(began_s, self._progress_s)
-                if silent_s >= self._silence_limit_s:
-                    # Otherwise the readers would keep a silent stream open by returning in turns.
-                    subscription.link.end()
-                    raise self._silence_of(address)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._silence_limit_s - silent_s + _TIMER_STEP_S):
-                        await subscription.ended.wait()
+            async with wait:
+                await self._until_ended(subscription, address)
         finally:
             del self._budget.following[self.account]
             subscription.cancel()
         if subscription.failure is not None and not self.ended:
             raise subscription.failure.with_traceback(None)
         return not subscription.is_refused
+
+    async def _until_ended(self, subscription: tail.Subscription, address: str) -> None:
+        began_s = self._clock.time()
+        while not subscription.ended.is_set():
+            silent_s = self._clock.time() - max(began_s, self._progress_s)
+            if silent_s >= self._silence_limit_s:
+                # Otherwise the readers would keep a silent stream open by returning in turns.
+                subscription.link.end()
+                raise self._silence_of(address)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._silence_limit_s - silent_s + _TIMER_STEP_S):
+                    await subscription.ended.wait()
+
+    def _wait_at(self, address: str) -> Wait:
+        return self._services.nodes.at_leader(address, (self.topic, self.partition), held_s=inf)
 
     def _silence_of(self, address: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"{address} sent nothing for {self._silence_limit_s:g} s")

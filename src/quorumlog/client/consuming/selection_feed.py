@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from copy import copy
 from itertools import islice, takewhile
+from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -31,6 +32,7 @@ from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks, Wakeup
@@ -274,7 +276,7 @@ class Feed:
             stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
             sending = asyncio.create_task(self._send(stream))
             try:
-                while await self._receive(stream):
+                while await self._receive(stream, address):
                     has_responded = True
                     if self._followers and not await self._followers.suits(self._request(0.0)):
                         break
@@ -288,10 +290,15 @@ class Feed:
                 routes.failed(self._topic, EVENT_PARTITION, address, error)
         return has_responded
 
-    async def _receive(self, stream: Stream[pb.ConsumeSelectedResponse]) -> bool:
+    def _wait_at(self, address: str) -> Wait:
+        if self._followers and self._followers.follower == address:
+            return self._services.nodes.at_any(address)
+        return self._services.nodes.at_leader(address, (self._topic, EVENT_PARTITION), held_s=inf)
+
+    async def _receive(self, stream: Stream[pb.ConsumeSelectedResponse], address: str) -> bool:
         """Take the next response. False: the stream has ended."""
         try:
-            async with asyncio.timeout(SILENCE_LIMIT_S):
+            async with asyncio.timeout(SILENCE_LIMIT_S), self._wait_at(address):
                 response = await stream.receive()
         except TimeoutError:
             raise OutcomeUnknown(

@@ -25,6 +25,7 @@ from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.leader_watch import Partition, Wait
 from quorumlog.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
@@ -260,6 +261,10 @@ class ProduceLinks:
             )
             link = self._links[address] = ProduceLink(address, stream, self._tasks)
         return link
+
+    def wait_at(self, link: ProduceLink, partition: Partition) -> Wait:
+        """Return the wait of a sender that has batches for ``link``."""
+        return self._nodes.at_leader(link.address, partition)
 
     def close(self) -> None:
         for link in list(self._links.values()):

@@ -38,6 +38,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import had_no_effect
+from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.affinity import Affinity
@@ -47,7 +48,7 @@ from quorumlog.runtime.tasks import Tasks, after_cancellation
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
 
 STALL_CHECK_S: Final = 2.0
-"""After this time without a response, a sender asks whether another node has become leader."""
+"""After this time without a response, a sender begins to check its request timeout."""
 
 BLOCKED_S: Final = 0.1
 """If a timer fires later than this, the program blocked the event loop, or was suspended. Responses
@@ -152,7 +153,9 @@ class PartitionSender:
         self.queue = BatchQueue(compression_level)
         self._link: ProduceLink | None = None
         self._connecting: asyncio.Task[None] | None = None
-        self._stall_check: asyncio.Task[None] | None = None
+        self._wait: Wait | None = None
+        """Exists while a batch is in flight, or offered. A link takes no batch while its node does
+        not read."""
         self._backoff = Backoff(*BACKOFF_S, services.rng)
         self._progress_s = self._loop.time()
         """Since when the sender has been waiting for the leader's next acknowledgement."""
@@ -189,9 +192,8 @@ class PartitionSender:
         closed = Closed("the producer was closed before it was acknowledged")
         self._leave_link()
         self._fail_batches(self.queue.give_up_all(closed))
-        for task in (self._connecting, self._stall_check):
-            if task is not None:
-                task.cancel()
+        if self._connecting is not None:
+            self._connecting.cancel()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -225,6 +227,18 @@ class PartitionSender:
             self._connect(delay_s=0.0)
         elif batch is not None:
             link.offer(self, batch)
+            if self._wait is None:
+                self._wait = self._services.links.wait_at(link, (self._topic, self._partition))
+                self._wait.begin(self._follow_successor)
+
+    def _follow_successor(self) -> None:
+        self.queue.rewind()
+        self._connect(0.0)
+
+    def _end_wait(self) -> None:
+        if self._wait is not None:
+            self._wait.end()
+            self._wait = None
 
     def take(self, batch: ProducerBatch, request: pb.ProduceRequest) -> int:
         queue = self.queue
@@ -289,6 +303,8 @@ class PartitionSender:
         self._handle_failure(error)
 
     def throttled(self, delay_s: float) -> None:
+        if self._wait is not None:
+            self._wait.heard()
         self._owner._throttled()
         self._postpone(delay_s)
 
@@ -299,6 +315,7 @@ class PartitionSender:
 
     def _leave_link(self) -> None:
         """Call this whenever batches fail or are rewound, because that outdates an offer."""
+        self._end_wait()
         if self._link is not None:
             self._link.withdraw(self)
             self._link = None
@@ -370,6 +387,10 @@ class PartitionSender:
 
     def _acknowledge(self, base_offset: int | None, timestamp_ms: int) -> None:
         batch = self.queue.in_flight.popleft()
+        if self._wait is not None:
+            self._wait.heard()
+        if self.queue.empty:
+            self._end_wait()
         self._progress_s = self._loop.time()
         if self._last_error is not None:
             self._backoff.reset()
@@ -467,37 +488,11 @@ class PartitionSender:
                 reason = f"{reason}; last: {self._last_error}"
             self._fail_batches(self.queue.give_up_first(Unavailable(reason)))
             self._leave_link()
-        stalled = self._waits_for_leader and now_s - self._progress_s >= STALL_CHECK_S
-        if stalled and (self._stall_check is None or self._stall_check.done()):
-            self._stall_check = self._services.tasks.start(
-                self._check_stall(), f"stalled-{self._topic}-{self._partition}"
-            )
+        link, silent_s = self._link, now_s - self._progress_s
+        if link is not None and silent_s >= max(self._services.request_timeout_s, STALL_CHECK_S):
+            link.break_off(OutcomeUnknown(f"{link.address} has not answered for {silent_s:.0f} s"))
         self._set_timer()
         self._advance()
-
-    @property
-    def _waits_for_leader(self) -> bool:
-        """Whether a batch is in flight, or offered. A link takes no batch while its node does not
-        read."""
-        return self._link is not None and not self.queue.empty
-
-    async def _check_stall(self) -> None:
-        """If the leader does not respond, switch to its successor, or close the link after the
-        request timeout."""
-        link = self._link
-        try:
-            await self._services.routes.refresh(self._topic, link.address if link else None)
-        except QuorumlogError as error:
-            self._last_error = error
-        if link is None or self._link is not link or not self._waits_for_leader:
-            return
-        silent_s = self._loop.time() - self._progress_s
-        leader = self._services.routes.known_leader(self._topic, self._partition)
-        if leader is not None and leader != link.address and silent_s >= STALL_CHECK_S:
-            self.queue.rewind()
-            self._connect(0.0)
-        elif silent_s >= self._services.request_timeout_s:
-            link.break_off(OutcomeUnknown(f"{link.address} has not answered for {silent_s:.0f} s"))
 
 
 def _reason_of(answer: Answer) -> str:

@@ -247,11 +247,12 @@ class LeaderCalls:
         )
         if doubt is not None:
             doubt.topic_id = expected_id
-        # Such a request names its attempt, so that a leader can rule out a late earlier one.
-        if doubt is not None and hasattr(request, "attempt"):
-            response = await self._epochs.attempt(request, call.partition, doubt, send)
-        else:
-            response = await send()
+        async with self._nodes.at_leader(address, (call.topic, call.partition), call.held_s):
+            # Such a request names its attempt, so that a leader can rule out a late earlier one.
+            if doubt is not None and hasattr(request, "attempt"):
+                response = await self._epochs.attempt(request, call.partition, doubt, send)
+            else:
+                response = await send()
         self._routes.was_used(call.topic, expected_id)
         return response
 

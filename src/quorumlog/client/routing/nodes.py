@@ -28,6 +28,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.advice import Error, advise_locally
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
@@ -96,6 +97,8 @@ class Nodes:
         self.affinity = Affinity("this client")
         """That of the client, and of its producers and consumers."""
         self.clock = LoopClock()
+        self.watch: LeaderWatch | None = None
+        """``Routes`` sets this once there is a second node to turn to."""
         self.advises_in_python = True
         """False if the errors go to a user of the command line or of another protocol."""
         self._servers = tuple(servers)
@@ -130,6 +133,11 @@ class Nodes:
         """The servers that the user named."""
         return self._servers
 
+    @property
+    def addresses(self) -> list[str]:
+        """Those of the nodes that the cluster lists, or else of the user's servers."""
+        return list(self._addresses.values() or self._servers)
+
     def address_of(self, node_id: str) -> str | None:
         return self._addresses.get(node_id)
 
@@ -144,11 +152,23 @@ class Nodes:
 
     def candidates(self) -> list[str]:
         """Return the addresses to try: first the node that responded last, then other nodes in
-        random order, then the user's servers."""
+        random order, then the user's servers. Silent nodes come last."""
         others = sorted(set(self._addresses.values()))
         self._rng.shuffle(others)
         preferred = [self._preferred] if self._preferred else []
-        return list(dict.fromkeys([*preferred, *others, *self._servers]))
+        return sorted(dict.fromkeys([*preferred, *others, *self._servers]), key=self.is_silent)
+
+    def is_silent(self, address: str) -> bool:
+        return self.watch is not None and self.watch.is_silent(address)
+
+    def at_leader(self, address: str, partition: Partition, held_s: float = 0.0) -> Wait:
+        """Return a wait that is moved when another node leads ``partition``. The node may hold its
+        response for ``held_s``."""
+        return Wait(self.watch, address, partition, held_s)
+
+    def at_any(self, address: str, *, stays: bool = False) -> Wait:
+        """Return a wait that is moved when the node is silent, unless it ``stays``."""
+        return Wait(None if stays else self.watch, address, None, 0.0)
 
     def connection(self, address: str) -> Connection:
         if self._closed:
@@ -278,11 +298,16 @@ class Nodes:
         while True:
             await self.choose_cluster(attempt_limit_s(0, deadline_s - clock.time()))
             for address in self.candidates():
+                # A silent node is the last resort. Leaving a slow one would put a write in doubt.
+                stays = doubt is not None or self.is_silent(address)
                 try:
-                    limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
-                    await self._confirm_cluster(address, limit_s)
-                    limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
-                    return await self.call_once(address, method, request, response_type, limit_s)
+                    async with self.at_any(address, stays=stays):
+                        limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
+                        await self._confirm_cluster(address, limit_s)
+                        limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
+                        return await self.call_once(
+                            address, method, request, response_type, limit_s
+                        )
                 except NodeTooOld as error:
                     too_old = error  # another node may be upgraded already
                 except QuorumlogError as error:
@@ -360,6 +385,9 @@ class Nodes:
     async def close(self) -> None:
         self._closed = True
         self.clock.stop_if_unused()
+        if self.watch is not None:
+            self.watch.stop()
+            self.watch = None
         connections = list(self._connections.values())
         self._connections.clear()
         while self._streams:

@@ -4,7 +4,8 @@ Leaders are known from metadata and from ``NotLeader`` errors. Any node returns 
 partitions without a replica on that node the leader may be outdated. If the cached leader cannot be
 reached, the other replicas of the partition are tried in turn: one of them is the new leader or
 knows it. Until their election they still name the old leader, so a node is not tried again for a
-moment after a failed connection.
+moment after a failed connection. A leader that falls silent fails no call, so a ``LeaderWatch``
+(``protocol/leader_watch.py``) asks for its successor, through this cache.
 
 A topic can be deleted, and another one created under its name. Each cached topic has an id, and
 callers pass the id if they need a certain topic. The newer of two topics has the larger id, so
@@ -12,6 +13,7 @@ outdated metadata is recognised and ignored.
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -30,6 +32,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.leader_watch import LeaderWatch, Partition, elected_leaders
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
@@ -50,6 +53,8 @@ LAYOUT_AGE_S: Final = 5.0
 within twice this time."""
 
 _log = get_logger(__name__)
+
+_GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 
 METADATA_TIMEOUT_S: Final = 2.0
 """Time limit of one metadata call. Then another node is tried."""
@@ -73,11 +78,12 @@ class TopicLayout:
 @dataclass(slots=True)
 class _Partition:
     """The cached addresses of one partition. ``turn`` rotates the replicas that are tried while no
-    leader is known.
+    leader is known. ``term`` is that of the report which has named a leader, or 0.
     """
 
     leader: str | None
     replicas: tuple[str, ...]
+    term: int
     turn: int = 0
 
 
@@ -112,6 +118,7 @@ class Routes:
         self.keeps_event_times = False
         """Whether the cluster is known to have feature level 0.3."""
         self._has_warned_of_times = False
+        self._watch_if_useful()
 
     async def identify(self, topic: str) -> TopicLayout:
         """Return the layout of the topic with this name, from the cache if possible.
@@ -186,6 +193,7 @@ class Routes:
             return entry.leader
         others = [replica for replica in entry.replicas if replica != avoid]
         others = [replica for replica in others if self._is_reachable(replica)] or others
+        others = [replica for replica in others if not self._nodes.is_silent(replica)] or others
         if not others:
             if avoid is not None and avoid in entry.replicas:
                 return avoid
@@ -205,18 +213,16 @@ class Routes:
 
     def known_leader(self, topic: str, partition: int) -> str | None:
         """Return the cached address of the partition's leader, or None."""
-        known = self._topics.get(topic)
-        if known is None or partition >= len(known.partitions):
-            return None
-        return known.partitions[partition].leader
+        entry = self._entry(topic, partition)
+        return None if entry is None else entry.leader
 
     def known_followers(self, topic: str, partition: int) -> list[str]:
-        """Return the cached addresses of the partition's replicas, except the leader."""
-        known = self._topics.get(topic)
-        if known is None or partition >= len(known.partitions):
+        """Return the cached addresses of the partition's followers, except silent ones."""
+        entry = self._entry(topic, partition)
+        if entry is None:
             return []
-        entry = known.partitions[partition]
-        return [replica for replica in entry.replicas if replica != entry.leader]
+        followers = (replica for replica in entry.replicas if replica != entry.leader)
+        return [replica for replica in followers if not self._nodes.is_silent(replica)]
 
     def failed(self, topic: str, partition: int, address: str, error: QuorumlogError) -> None:
         """Note that ``address`` did not serve the partition, so that the next lookup refreshes the
@@ -226,15 +232,20 @@ class Routes:
         """
         if type(error) is Unavailable:
             self._unreached[address] = asyncio.get_running_loop().time() + UNREACHED_S
-        known = self._topics.get(topic)
-        if known is None or partition >= len(known.partitions):
+        entry = self._entry(topic, partition)
+        if entry is None:
             return
-        entry = known.partitions[partition]
         hint = error.leader if isinstance(error, NotLeader) else None
         if hint is not None and hint != address:
             entry.leader = hint
         elif entry.leader == address and not is_from_leader(error):
             entry.leader = None
+
+    def _entry(self, topic: str, partition: int) -> _Partition | None:
+        known = self._topics.get(topic)
+        if known is None or partition >= len(known.partitions):
+            return None
+        return known.partitions[partition]
 
     def _is_reachable(self, address: str) -> bool:
         return address not in self._unreached or self._unreached[address] <= loop_time_s()
@@ -242,6 +253,32 @@ class Routes:
     def forget(self, topic: str) -> None:
         """Drop the cached layout: the next use asks the cluster."""
         self._topics.pop(topic, None)
+
+    # ------------------------------------------------------------------------ WatchedCluster
+
+    def _watch_if_useful(self) -> None:
+        if self._nodes.watch is None and len(self._nodes.addresses) > 1:
+            self._nodes.watch = LeaderWatch(self, self._tasks)
+
+    async def probe(self, address: str, topic: str) -> pb.Metadata:
+        # Not `call_once`: a probe is no reason to prefer a node, and no request for the metrics.
+        return await self._nodes.connection(address).unary(
+            _GET_METADATA, pb.MetadataRequest(topics=[topic]), pb.Metadata, METADATA_TIMEOUT_S
+        )
+
+    def witnesses(self, partition: Partition | None, suspect: str) -> list[str]:
+        """The other replicas. If none is known, any other node can name them."""
+        entry = None if partition is None else self._entry(*partition)
+        replicas = [each for each in entry.replicas if each != suspect] if entry else []
+        return replicas or [each for each in self._nodes.addresses if each != suspect]
+
+    async def leaders(self, witness: str, topics: Sequence[str]) -> dict[Partition, str]:
+        metadata = await self._ask(witness, topics)
+        for message in metadata.topics:
+            self._learn(metadata.cluster_id, message)
+        # The cache has ignored what is outdated.
+        reported = elected_leaders(metadata).items()
+        return {each: leader for each, leader in reported if leader == self.known_leader(*each)}
 
     # ------------------------------------------------------------------------------ identity
 
@@ -311,29 +348,33 @@ class Routes:
                 _Partition(
                     self._nodes.address_of(item.leader),
                     tuple(address for address in addresses if address),
+                    item.term if item.leader else 0,
                 )
             )
         known = self._topics.get(message.name)
         if known is not None and known.id == topic_id:
+            for item, new, old in zip(
+                message.partitions, partitions, known.partitions, strict=False
+            ):
+                if item.term < old.term and old.leader in new.replicas:
+                    new.leader, new.term = old.leader, old.term
             partitions += known.partitions[len(partitions) :]
         self._topics[message.name] = _Topic(topic_id, partitions, asyncio.get_running_loop().time())
         self._newest[message.name] = topic_id
         return True
 
-    async def refresh(self, topic: str, avoid: str | None = None) -> None:
+    async def refresh(self, topic: str) -> None:
         """Ask the cluster for the layout of ``topic``. Concurrent callers share one request.
-
-        Args:
-            avoid: the address of a node to ask only after all others.
 
         Raises:
             UnknownTopic: a majority of the nodes do not know the topic, nor does the leader of the
                 metadata if it responds. Other nodes may be behind.
             Unavailable: too few nodes responded.
         """
-        await self._refreshed(topic, avoid)
+        await self._refreshed(topic)
 
     async def _refreshed(self, topic: str, avoid: str | None = None) -> _Topic:
+        """``avoid`` is the address of a node to ask only after all others."""
         began_earlier = topic in self._refreshing
         outcome = await self._shared_refresh(topic, avoid)
         if began_earlier and isinstance(outcome, UnknownTopic):
@@ -390,27 +431,16 @@ class Routes:
             elif unknown * 2 > self._nodes.known:
                 break
             tried.add(address)
+            # No other node can answer for the metadata's leader, or for the last resort.
+            stays = address == leader or self._nodes.is_silent(address)
             try:
-                metadata = await self._nodes.call_once(
-                    address,
-                    ADMIN_SERVICE + "GetMetadata",
-                    pb.MetadataRequest(topics=[topic]),
-                    pb.Metadata,
-                    METADATA_TIMEOUT_S,
-                )
-                if not metadata.nodes:
-                    raise Unavailable(f"{address} has not joined its cluster yet")
-                await self._nodes.check_cluster(address, metadata)
+                async with self._nodes.at_any(address, stays=stays):
+                    metadata = await self._ask(address, [topic])
             except QuorumlogError as error:
                 if not can_retry(error):
                     return error
                 last_error = error
                 continue
-            # Gossip remembers removed nodes for some time. They must not count for the majority.
-            members = (node for node in metadata.nodes if node.standing != "removed")
-            self._nodes.learn({node.id: node.address for node in members})
-            self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
-            self._learn_cluster(metadata)
             for message in metadata.topics:
                 if message.name == topic:
                     if self._learn(metadata.cluster_id, message):
@@ -425,6 +455,23 @@ class Routes:
             self._topics.pop(topic, None)
             return self._unknown(topic)
         return self._nodes.exhausted(last_error)
+
+    async def _ask(self, address: str, topics: Sequence[str]) -> pb.Metadata:
+        """Return the metadata from one node, and cache what it says about the whole cluster."""
+        request = pb.MetadataRequest(topics=topics)
+        metadata = await self._nodes.call_once(
+            address, _GET_METADATA, request, pb.Metadata, METADATA_TIMEOUT_S
+        )
+        if not metadata.nodes:
+            raise Unavailable(f"{address} has not joined its cluster yet")
+        await self._nodes.check_cluster(address, metadata)
+        # Gossip remembers removed nodes for some time. They must not count for the majority.
+        members = (node for node in metadata.nodes if node.standing != "removed")
+        self._nodes.learn({node.id: node.address for node in members})
+        self._watch_if_useful()
+        self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
+        self._learn_cluster(metadata)
+        return metadata
 
     def _counts(self, address: str) -> bool:
         """Whether a response from ``address`` counts for the majority.
