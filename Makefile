@@ -248,6 +248,10 @@ bench: setup ## Measure all figures of the README and the manual, in 45 minutes:
 scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
 	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)
 
+.PHONY: stalls
+stalls: setup ## Measure how long clients stall when their leader fails, in network namespaces (needs root)
+	PYTHONPATH=src:tests $(BIN)/python -m support.faults.stalls
+
 .PHONY: gossip
 gossip: SEEDS = 3
 gossip: setup ## Measure gossip in virtual time, tables and plot: SEEDS=3 SIZES=3,5,10,25,50,100,200 HOURS=1 JOBS=2

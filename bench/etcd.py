@@ -54,9 +54,9 @@ class EtcdCluster:
             time.sleep(0.1)
         raise TimeoutError(f"etcd has no leader after {_START_TIMEOUT_S:.0f} s")
 
-    def kill(self, address: str) -> None:
-        """Send SIGKILL to the member at ``address``."""
-        self._servers.kill(_name(self.addresses.index(address)))
+    def send_signal(self, address: str, number: int) -> None:
+        """Send a signal to the member at ``address``."""
+        self._servers.send_signal(_name(self.addresses.index(address)), number)
 
 
 @contextlib.contextmanager

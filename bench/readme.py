@@ -18,6 +18,7 @@ PEER_ROWS: Final = {
     "produce one by one": "Produce 100 B, a call for each record",
     "produce 1 KiB": "Produce 1 KiB in batches",
     "leader killed": "Failover after `kill -9`",
+    "leader silent": "Failover after the leader falls silent",
     "consume one-record batches": "100 B that were sent one at a time",
     "consume 100 B": "100 B that were sent in batches",
     "consume 1 KiB": "1 KiB that were sent in batches",
@@ -32,7 +33,7 @@ def summary(page: str) -> str:
     """
     peers, steady, directory = (part_of(page, part) for part in QUOTED_PARTS)
     bests = {row["best figure"]: row for row in first_table(peers)}
-    one_record, one_by_one, batches, failover, *replays = (
+    one_record, one_by_one, batches, killed, silent, *replays = (
         (title, _peer_figures(bests.get(name, {}))) for name, title in PEER_ROWS.items()
     )
     light, spread = "2,000/s, 1 partition", "2,000/s, 100 partitions"
@@ -44,7 +45,8 @@ def summary(page: str) -> str:
             (f"To the consumer, p50 at {spread}", _steady(steady, spread, delivery)),
             one_by_one,
             batches,
-            failover,
+            killed,
+            silent,
             ("Memory of three nodes", _steady(steady, light, "memory of nodes")),
         ],
         "Replay": replays,

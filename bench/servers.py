@@ -34,10 +34,8 @@ class Servers:
                 start_new_session=True,
             )
 
-    def kill(self, name: str) -> None:
-        """Send SIGKILL and wait until the process is gone."""
-        self._processes[name].kill()
-        self._processes[name].wait()
+    def send_signal(self, name: str, number: int) -> None:
+        self._processes[name].send_signal(number)
 
     def check_running(self) -> None:
         """Raises ServerFailed if one of the processes has ended."""

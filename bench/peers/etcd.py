@@ -16,6 +16,7 @@ from bench.peers.system import (
     Client,
     Cluster,
     Missing,
+    Single,
     System,
     Variant,
     repeat_until_done,
@@ -90,8 +91,13 @@ class _Etcd(Cluster):
     async def stored(self, topic: str) -> int:
         return await self._client.count(f"{topic}/".encode(), f"{topic}0".encode())
 
-    async def leader(self, topic: str) -> Callable[[], None]:
-        return partial(self._members.kill, self._members.leader())
+    async def leader(self, topic: str) -> Callable[[int], None]:
+        return partial(self._members.send_signal, self._members.leader())
+
+    async def sender_for_silence(self, topic: str) -> Single:
+        """Through a follower, because the client would stay with a silent member."""
+        self._client = next(self._turns)
+        return self._send_one
 
     async def aclose(self) -> None:
         self._blocking_channel.close()

@@ -23,6 +23,7 @@ from bench.peers.system import (
     Cluster,
     Done,
     Missing,
+    Single,
     System,
     Variant,
     repeat_until_done,
@@ -236,8 +237,14 @@ class JetStream(Cluster):
     async def stored(self, topic: str) -> int:
         return int((await self._streams[topic].stream_info(topic)).state.messages)
 
-    async def leader(self, topic: str) -> Callable[[], None]:
-        return partial(self._servers.kill, await self._leader(topic))
+    async def leader(self, topic: str) -> Callable[[int], None]:
+        return partial(self._servers.send_signal, await self._leader(topic))
+
+    async def sender_for_silence(self, topic: str) -> Single:
+        """Through a follower, because the client would stay with a silent server for minutes."""
+        leader = await self._leader(topic)
+        await self._connect(topic, *(it for it in self._clients if it != leader))
+        return self._send_one
 
     async def leader_address(self, topic: str) -> str:
         return self._clients[await self._leader(topic)]

@@ -22,6 +22,7 @@ from bench.peers.system import (
     Client,
     Cluster,
     Missing,
+    Single,
     System,
     Variant,
     is_steady,
@@ -86,6 +87,15 @@ _PRODUCERS: Final[Sequence[Settings]] = (
     | _LARGE_BATCHES,
 )
 _SINGLE_PRODUCER: Final = {"linger.ms": 0, "retry.backoff.ms": 10, "retry.backoff.max.ms": 50}
+_IMPATIENT_PRODUCER: Final = _SINGLE_PRODUCER | {
+    "socket.timeout.ms": 500,
+    "request.timeout.ms": 500,
+    "socket.connection.setup.timeout.ms": 1000,
+    "topic.metadata.refresh.interval.ms": 250,
+    "metadata.max.age.ms": 60_000,
+}
+"""By default, a producer waits a minute for a silent broker."""
+
 _ONE_RECORD_BATCHES: Final = {
     "batch.num.messages": 1,
     "linger.ms": 0,
@@ -178,8 +188,10 @@ async def run(
         _format_directories(paths.values())
         for number, path in paths.items():
             servers.start(str(number), *java("kafka.Kafka", str(path), options=jvm))
-        kills = {broker: partial(servers.kill, str(number)) for number, broker in brokers.items()}
-        with contextlib.closing(Kafka(kills, servers.check_running)) as cluster:
+        signals = {
+            broker: partial(servers.send_signal, str(number)) for number, broker in brokers.items()
+        }
+        with contextlib.closing(Kafka(signals, servers.check_running)) as cluster:
             yield cluster
 
 
@@ -238,18 +250,18 @@ class Kafka(Cluster):
     """Brokers that speak Kafka's protocol."""
 
     def __init__(
-        self, kills: Mapping[str, Callable[[], None]], check_running: Callable[[], None]
+        self, signals: Mapping[str, Callable[[int], None]], check_running: Callable[[], None]
     ) -> None:
-        """``kills`` has the address of each broker, and the function that kills it."""
+        """``signals`` has the address of each broker, and the function that sends it a signal."""
         import confluent_kafka
         import confluent_kafka.admin
 
         self._kafka: Any = confluent_kafka
-        self._kills = kills
-        self.brokers = list(kills)
+        self._signals = signals
+        self.brokers = list(signals)
         self._check_running = check_running
-        self._python = PythonClients(",".join(kills))
-        self._java = JavaClient(",".join(kills))
+        self._python = PythonClients(",".join(signals))
+        self._java = JavaClient(",".join(signals))
         self._admin = self._kafka.admin.AdminClient(dict(self._python.common))
         self._created = itertools.count()
         self._heated: set[str] = set()
@@ -307,11 +319,14 @@ class Kafka(Cluster):
         latest = {partition: self._kafka.admin.OffsetSpec.latest()}
         return int(self._admin.list_offsets(latest, request_timeout=10)[partition].result().offset)
 
-    async def leader(self, topic: str) -> Callable[[], None]:
+    async def leader(self, topic: str) -> Callable[[int], None]:
         await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
         cluster = self._admin.list_topics(topic, timeout=10)
         broker = cluster.brokers[cluster.topics[topic].partitions[0].leader]
-        return self._kills[f"{broker.host}:{broker.port}"]
+        return self._signals[f"{broker.host}:{broker.port}"]
+
+    async def sender_for_silence(self, topic: str) -> Single:
+        return partial(self._python.send_one, _IMPATIENT_PRODUCER)
 
     async def heat(self, variant: Variant, scale: Scale) -> bool:
         """Variants in Python come first, and heat the brokers for all."""

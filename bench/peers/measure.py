@@ -5,6 +5,7 @@ import contextlib
 import math
 import os
 import shutil
+import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
@@ -16,8 +17,10 @@ from bench.peers.results import STILL_FASTER, Comparison
 from bench.peers.steps import (
     OUTAGE,
     RUN_S,
+    SILENCE,
     SMALL,
     STOCKS,
+    Column,
     Ledger,
     Step,
     Stock,
@@ -29,6 +32,9 @@ from bench.peers.system import Cluster, Missing, Run, System, Variant, is_steady
 from bench.report import say
 
 WARM_UP_RUN_S: Final = 0.4
+
+_SIGNALS: Final = {OUTAGE: signal.SIGKILL, SILENCE: signal.SIGSTOP}
+"""A stopped process closes no connection, like a machine without power."""
 
 _TRIALS: Final = 2
 _MOST_WARM_UP_RUNS: Final = 8
@@ -59,9 +65,10 @@ def compare(
             measurer().measure(run, variants)
         failovers.append((measurer(), system.failover, Variant(system.name)))
     # These need a new cluster in each round anyway, so the systems can take turns.
-    for number in range(1, scale.repeats + 1):
-        for each, run, variant in failovers:
-            each.measure_outage(run, variant, number)
+    for column in _SIGNALS:
+        for number in range(1, scale.repeats + 1):
+            for each, run, variant in failovers:
+                each.measure_outage(run, variant, column, number)
 
 
 class _Measurer:
@@ -90,21 +97,23 @@ class _Measurer:
 
         self._on_new_cluster(run, variants[0].label, work)
 
-    def measure_outage(self, run: Run, variant: Variant, number: int) -> None:
+    def measure_outage(self, run: Run, variant: Variant, column: Column, number: int) -> None:
         async def work(cluster: Cluster) -> None:
             topic = "outage"
             await cluster.create(topic, variant)
             send = next(iter(cluster.client(variant).send_one.values()))
+            if column is SILENCE:
+                send = await cluster.sender_for_silence(topic) or send
             async with asyncio.timeout(2 * _RUN_LIMIT_S):
                 await send(topic, SMALL)
                 await single_latencies(send, topic, SMALL, WARM_UP_RUN_S * self._scale.factor)
-                kill = await cluster.leader(topic)
-                killed = time.perf_counter()
-                kill()
-                self._comparison.add(variant, OUTAGE, await send(topic, SMALL) - killed)
+                send_signal = await cluster.leader(topic)
+                failed = time.perf_counter()
+                send_signal(_SIGNALS[column])
+                self._comparison.add(variant, column, await send(topic, SMALL) - failed)
 
         if not self._has_given_up:
-            self._on_new_cluster(run, f"{variant.label}, {OUTAGE.title}, round {number}", work)
+            self._on_new_cluster(run, f"{variant.label}, {column.title}, round {number}", work)
 
     def note_failure(self, what: str, error: Exception) -> None:
         if isinstance(error, Missing):

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -65,8 +67,8 @@ class _Quorumlog(Cluster):
     async def stored(self, topic: str) -> int:
         return (await self._client.offsets(topic))[0].end
 
-    async def leader(self, topic: str) -> Callable[[], None]:
-        return (await self._leader(topic)).kill
+    async def leader(self, topic: str) -> Callable[[int], None]:
+        return partial(os.kill, (await self._leader(topic)).pid)
 
     async def _leader(self, topic: str) -> NodeProcess:
         while True:

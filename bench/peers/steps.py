@@ -49,10 +49,11 @@ REPLAY: Final = Column("consume one-record batches", "/s")
 CONSUME_SMALL: Final = Column("consume 100 B", "/s")
 CONSUME_LARGE: Final = Column("consume 1 KiB", "/s")
 OUTAGE: Final = Column("leader killed", " s")
+SILENCE: Final = Column("leader silent", " s")
 
 COLUMNS: Final = (
     *(SINGLE_P50, SINGLE_P99, PRODUCE_EACH, PRODUCE_LARGE),
-    *(REPLAY, CONSUME_SMALL, CONSUME_LARGE, OUTAGE),
+    *(REPLAY, CONSUME_SMALL, CONSUME_LARGE, OUTAGE, SILENCE),
 )
 
 

@@ -111,8 +111,12 @@ class Cluster(abc.ABC):
         """The number of records that the servers report."""
 
     @abc.abstractmethod
-    async def leader(self, topic: str) -> Callable[[], None]:
-        """A function that sends SIGKILL to the leader of ``topic``."""
+    async def leader(self, topic: str) -> Callable[[int], None]:
+        """A function that sends a signal to the leader of ``topic``."""
+
+    async def sender_for_silence(self, topic: str) -> Single | None:
+        """A way to send that leaves a silent leader sooner than the usual one, if there is any."""
+        return None
 
     async def heat(self, variant: Variant, scale: Scale) -> bool:
         """Warm up programs that compile while they run. Returns whether they became steady."""
@@ -135,7 +139,7 @@ class System:
     clusters: Sequence[tuple[Run, Sequence[Variant]]]
     """Variants without fsync come last: the kernel writes their data later, at a cost to others."""
     failover: Run
-    """The cluster whose leader is killed."""
+    """The cluster whose leader is killed, or falls silent."""
     notes: Sequence[str] = ()
     """For readers of the table: durability, and the settings of the servers."""
 

@@ -39,7 +39,7 @@ def test_etcd_is_measured_for_one_record_and_for_a_killed_leader(tmp_path: Path)
     compare([etcd.SYSTEM], tmp_path, Scale(repeats=1, factor=0.02), comparison)
     assert not comparison.has_failures, comparison.problems
     [figures] = comparison.figures.values()
-    assert set(figures) == {steps.SINGLE_P50, steps.SINGLE_P99, steps.OUTAGE}
+    assert set(figures) == {steps.SINGLE_P50, steps.SINGLE_P99, steps.OUTAGE, steps.SILENCE}
 
 
 def test_without_etcd_there_is_no_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

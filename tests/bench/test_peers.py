@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -43,7 +44,7 @@ class FakeCluster(Cluster):
     def __init__(self, ways=None, loses_in="nothing"):
         self.records = Counter()
         self.reads = []
-        self.kills = 0
+        self.signals = []
         self._ways = ways or {"": lambda topic: 1000}
         self._loses_in = loses_in
 
@@ -83,10 +84,7 @@ class FakeCluster(Cluster):
         return self.records[topic] - topic.endswith(self._loses_in)
 
     async def leader(self, topic):
-        def kill():
-            self.kills += 1
-
-        return kill
+        return self.signals.append
 
 
 def system_of(name, cluster, *, fails_at_start=(), on_disk=True):
@@ -119,7 +117,7 @@ def test_each_figure_has_all_rounds_and_each_round_kills_a_leader(tmp_path):
     assert set(figures) == set(steps.COLUMNS)
     assert {len(rounds) for rounds in figures.values()} == {ROUNDS}
     assert figures[steps.PRODUCE_EACH] == pytest.approx([1000] * ROUNDS)
-    assert cluster.kills == ROUNDS
+    assert cluster.signals == [signal.SIGKILL] * ROUNDS + [signal.SIGSTOP] * ROUNDS
     assert not comparison.has_failures
 
 
@@ -240,7 +238,8 @@ def test_systems_that_are_missing_or_do_not_start_are_named_and_the_rest_is_meas
     ]
     comparison = compared(tmp_path, *systems)
     assert {it: len(rounds) for it, rounds in comparison.figures[Variant("b")].items()} == {
-        steps.OUTAGE: ROUNDS - 1
+        steps.OUTAGE: ROUNDS - 1,
+        steps.SILENCE: ROUNDS,
     }
     assert set(comparison.figures[Variant("c")]) >= RATES
     lines = table.render(comparison, systems).splitlines()
