@@ -170,6 +170,7 @@ async def _while_led_by(leader: NodeId, replica: Replica, call: Awaitable[bytes]
     """Await ``call``, but raise NotLeader once ``replica`` knows a successor. A silent
     leader would otherwise hold the call until its timeout."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def check() -> None:
         nonlocal timer
