@@ -189,13 +189,14 @@ class GrpcPeers:
 
     # -- hello ---------------------------------------------------------------------------------
 
-    def hello(self) -> peer_pb2.Hello:
+    def hello(self, callee_id: str = "") -> peer_pb2.Hello:
         return peer_pb2.Hello(
             format=FORMAT,
             cluster_id=self.cluster_id,
             node_id=self._node_id,
             process_id=self._process_id,
             address=self._address,
+            callee_id=callee_id,
         )
 
     def introduce(self, caller: str = "") -> Introduction:
@@ -331,7 +332,7 @@ class GrpcPeers:
         async with open_channel(address, certificates=self._certificates) as channel:
             call = channel.stream_stream(_METHOD)(metadata=self._metadata())
             async with asyncio.timeout(_HELLO_TIMEOUT_S):
-                await call.write(self.hello().SerializeToString())
+                await call.write(self.hello(link.peer).SerializeToString())
                 answer = await call.read()
             if answer is grpc.aio.EOF:
                 raise Unavailable("the stream ended before the hello")

@@ -6,6 +6,7 @@ import re
 import subprocess
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -98,6 +99,17 @@ async def test_a_call_from_before_the_node_had_a_cluster_counts():
     others = watcher(old, NEW)
     others.called_by(HELLO)
     assert await others.watch("new") == Claim("old", "b:1", "", "", True, "a:1")
+
+
+@pytest.mark.parametrize(("callee", "command"), [("lost", "remove lost"), ("", "members")])
+@simulated
+async def test_the_advice_needs_no_list_of_members(callee, command):
+    old = OldCluster()
+    old.call = AsyncMock(side_effect=Unavailable("no majority since the start"))
+    others = watcher(old, NEW)
+    others.called_by(peer_pb2.Hello(cluster_id="old", address="b:1", callee_id=callee))
+    error = claims.refusal(await others.watch("new"), "data")
+    assert advised(error, "quorumlog") == f"quorumlog cluster {command} --server b:1"
 
 
 @simulated
@@ -227,10 +239,7 @@ async def test_the_first_node_without_its_data_never_serves_and_its_advice_works
     seed = advised(raised.value, "--join").split()[1]
     await (await site.start("a", "new-disk", join=(seed,))).wait_ready(60)
     removal = advised(raised.value, "quorumlog cluster remove").split()[1:]
-    async with asyncio.timeout(60):
-        # Just after the new node serves, the others may still refuse the removal.
-        while await asyncio.to_thread(run, removal) != 0:
-            await asyncio.sleep(1)
+    assert await asyncio.to_thread(run, removal) == 0
     await site.problems("a", lambda found: not found)
 
 

@@ -50,9 +50,12 @@ class Claim:
         return f"the gossip address of the node at {self.address} in --join"
 
     def removal(self) -> str:
-        """Return the command that ends the claim."""
-        member = self.member or "NODE"
-        return f"`{command_line('quorumlog cluster remove {} --server {}', member, self.address)}`"
+        """Return the instruction that ends the claim, for use in a sentence."""
+        if self.member:
+            template = "quorumlog cluster remove {} --server {}"
+            return f"run `{command_line(template, self.member, self.address)}`"
+        members = command_line("quorumlog cluster members --server {}", self.address)
+        return f"remove the failed member at this address by its id, which `{members}` shows"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +93,7 @@ def refusal(claim: Claim, directory: str) -> WrongCluster:
         f"of cluster {claim.cluster_id}, which runs at {claim.address}. So it does not serve. "
         "If the member's disk is not mounted, mount it and start the node again. If the member's "
         f"data is lost, run `mkdir {aside} && mv {shell_word(directory)}/* {aside}`, start the "
-        f"node with {claim.how_to_join()}, and then remove the lost member with {claim.removal()}. "
+        f"node with {claim.how_to_join()}, and then {claim.removal()}. "
         "If this is meant to be a new cluster, start the node at another address. To keep the "
         "address, stop all nodes of the other cluster, run "
         f"`rm {shell_word(f'{directory}/{CLAIM_NAME}')}`, and start the node again"

@@ -52,6 +52,7 @@ class _Suspect:
 
     Attributes:
         has_called: it has opened a stream to this node, which shows that it claims the address.
+        callee: the node that it wanted to reach. Empty before release 0.6.
         member: the node that its cluster has listed at this node's address.
         occupies: the member of this cluster at whose address it has responded.
         conflict: the result of the last check.
@@ -60,6 +61,7 @@ class _Suspect:
     cluster_id: str
     seen_s: float = 0.0
     has_called: bool = False
+    callee: str = ""
     member: str = ""
     occupies: NodeId | None = None
     gossip_address: str = ""
@@ -101,6 +103,7 @@ class OtherClusters:
         suspect = self._suspect(hello.address, hello.cluster_id)
         if suspect is not None:
             suspect.has_called = True
+            suspect.callee = hello.callee_id
 
     def found_at(self, address: str, member: NodeId, cluster_id: str) -> None:
         """Note that a node of ``cluster_id`` has refused the stream for ``member``."""
@@ -194,7 +197,7 @@ class OtherClusters:
             suspect.cluster_id,
             address,
             gossip_address=found.gossip_address or suspect.gossip_address,
-            member=suspect.member,
+            member=suspect.member or suspect.callee,
             has_leader=bool(metadata.leader),
             claimed_address=self._address,
         )
@@ -231,7 +234,7 @@ class OtherClusters:
             )
         return Conflict(
             message,
-            f"If {other} is no longer used, stop all its nodes. If both are in use, run "
+            f"If {other} is no longer used, stop all its nodes. If both are in use, "
             f"{claim.removal()}. If {self._name} has started without its data, stop it, and "
             "keep its directory for the records that it has accepted. Then mount its disk, or "
             f"start it with an empty data directory and {claim.how_to_join()}.",
