@@ -255,8 +255,8 @@ GROUP_MUTANTS: Final = (
     _mutant(
         "delay of a record ignored",
         reading,
-        "_due_ms",
-        lambda due_ms: lambda record, timestamp_ms: 0,
+        "_schedule",
+        lambda schedule: lambda *arguments: None,
         _with(WORKERS),
     ),
     _mutant(

@@ -23,6 +23,7 @@ from support.coordinators import on_nodes
 from support.group_members import drain, fail_leader, fill, send, take
 
 SOURCE = Source("in", 1, 0)
+YEAR_MS = 365 * 86_400_000
 
 
 def delayed(delay_s: float, key: bytes | None = None) -> RecordData:
@@ -186,3 +187,18 @@ def test_a_batch_is_read_again_once_for_all_of_its_records_that_are_due_soon(mon
         assert sum(offset < 100 for offset in offsets) == 1
 
     test()
+
+
+@pytest.mark.parametrize("later_step_ms", [0, YEAR_MS], ids=["was ahead", "is behind"])
+@on_nodes(1)
+async def test_a_timestamp_in_the_future_does_not_change_a_delay(cluster, client, later_step_ms):
+    clock = cluster.nodes["n1"].clock
+    clock.skew_ms = YEAR_MS
+    await fill(client, "in", 1, 1)
+    clock.skew_ms = 0
+    await send(client, "in", [delayed(4)])
+    async with client.queue("in", "g") as queue:
+        assert await drain(queue, 1) == [(0, 1)]
+        clock.skew_ms = later_step_ms
+        assert await drain(queue, 2) == []
+        assert await drain(queue, 2) == [(1, 1)]

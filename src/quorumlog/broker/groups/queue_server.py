@@ -210,6 +210,7 @@ class QueueServer:
         wall_ms = self._clock.wall_ms()
         self._set_limit(queue.state)
         given = queue.state.deliver(request.lease, request.sequence, limit, wall_ms)
+        keep_time(changes, queue.state.last_due_ms)
         if given:
             self._write_receipt(changes, request.lease, request.sequence)
         for reader in queue.readers:
@@ -461,6 +462,7 @@ class QueueServer:
                 end,
                 on_read,
                 self._positions.check,
+                times=lambda: (replica.now_ms(), self._clock.wall_ms()),
                 is_alone=replica.log.is_alone,
             )
             queue.readers.append(reader)

@@ -179,6 +179,9 @@ class QueueState:
         self._max_attempts = min(max(settings.max_attempts, 1), MAX_ATTEMPTS)
         self._turns: deque[Lane] = deque()
         """The lanes in the order in which they deliver next."""
+        self.last_due_ms = 0
+        """The latest time of the table's clock until which the last :meth:`deliver` has delayed a
+        fresh record, or 0."""
         self._times: Times = 0, 0
         """The arguments of the last :meth:`pass_time`."""
         self._suspects: deque[Pending] = deque()
@@ -255,7 +258,7 @@ class QueueState:
         """Give up to ``limit`` records to a consumer. Partitions take turns."""
         limit = min(limit, MAX_HELD - len(self.held.get(holder, ())))
         given: list[Pending] = []
-        size_bytes = 0
+        size_bytes = self.last_due_ms = 0
         for record in self._available(holder, wall_ms) if limit > 0 else ():
             record.holder, record.sequence, record.due_ms = holder, sequence, 0
             record.attempts += 1
@@ -301,7 +304,10 @@ class QueueState:
         self._changed_chunks[lane, record.offset // CHUNK] = None
         if lane.order is not None and record.key_hash:
             lane.order.add(record.key_hash, record.offset)
-        if record.due_ms > wall_ms:
+        is_by_table = record.due_ms and not record.flags & IS_SCHEDULED
+        if is_by_table:
+            self.last_due_ms = max(self.last_due_ms, record.due_ms)
+        if is_by_table or record.due_ms > wall_ms:
             self._delay(lane, record)
             return False
         record.flags = record.due_ms = 0
@@ -351,7 +357,7 @@ class QueueState:
         """Make the records available whose time has come. Returns the seconds until the next.
 
         A record that its producer has scheduled is due by ``wall_ms``. The delay after a failed
-        attempt is by ``now_ms``, the clock of the table.
+        attempt is by ``now_ms``, the clock of the table. So is that of a record from the future.
         """
         times = self._times = now_ms, wall_ms
         next_ms, steps = float("inf"), _STEPS

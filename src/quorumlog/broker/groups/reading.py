@@ -22,6 +22,7 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.broker.groups.delayed import Times
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import InvariantViolation, OffsetOutOfRange, QuorumlogError, Unavailable
@@ -56,6 +57,8 @@ _WAIT_ALONE_S: Final = 600.0
 """The same on a node without a network, where no other leader can have the records."""
 _RETRY_S: Final = 0.2
 _WARNING_INTERVAL_S: Final = 10.0
+_MAX_SKEW_MS: Final = 5000
+"""A timestamp that is further in the future shows that a wall clock is or was wrong."""
 _PREFIX: Final = b"quorumlog-del"
 """The beginning of the names of both headers that delay a record. Searching the bytes for it is
 faster than looking at the headers of each record."""
@@ -72,10 +75,12 @@ class LaneReader:
         on_read: Callable[[], None],
         on_beyond_end: Callable[[Source, int], Awaitable[None]],
         *,
+        times: Callable[[], Times],
         is_alone: bool,
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven.
         ``on_read`` is called after ``lane.fresh`` has grown.
+        ``times`` reads the table's clock and the wall clock.
         ``on_beyond_end`` gets the next offset to read, if the partition ends before it. That
         happens if the only replica has lost records that were not synced, or has got older files.
         The callback is ``PositionCheck.check``, which moves the queue's position back and makes the
@@ -86,6 +91,7 @@ class LaneReader:
         self._lane = lane
         self._topics = topics
         self._end = end
+        self._times = times
         self._on_read = on_read
         self._on_beyond_end = on_beyond_end
         self._wait_s = _WAIT_ALONE_S if is_alone else _WAIT_S
@@ -154,8 +160,7 @@ class LaneReader:
             pending.content = Content(encoded, timestamp_ms, None if version < 0 else version)
             # A dead letter that is redriven is not delayed again.
             if _PREFIX in encoded and self._end is None:
-                pending.due_ms = _due_ms(record, timestamp_ms)
-                pending.flags = IS_SCHEDULED if pending.due_ms else 0
+                _schedule(pending, record, timestamp_ms, self._times())
             lane.fresh.append(pending)
             self._offset = offset + 1
             added += 1
@@ -186,19 +191,22 @@ def _records_of(batch: Batch) -> list[EncodedRecord]:
     return list(records.encoded)
 
 
-def _due_ms(record: Record, timestamp_ms: int) -> int:
-    """The wall time for which the headers schedule ``record``; 0 if they do not.
-
-    A header that is not a number is ignored.
-    """
-    due_ms = 0
+def _schedule(pending: Pending, record: Record, timestamp_ms: int, times: Times) -> None:
+    """Set when ``pending`` is due by the headers of ``record``, unless they are not numbers."""
+    delay_ms = at_ms = 0
     for header in record.headers:
         number = number_of(header.value)
         if number and header.key == headers.DELAY_MS:
-            due_ms = max(due_ms, timestamp_ms + number)
+            delay_ms = max(delay_ms, number)
         elif number and header.key == headers.DELIVER_AT_MS:
-            due_ms = max(due_ms, number)
-    return due_ms
+            at_ms = max(at_ms, number)
+    table_ms, wall_ms = times
+    if delay_ms and timestamp_ms > wall_ms + _MAX_SKEW_MS:
+        # The record exists by now, so this is never early, whichever wall clock is wrong.
+        pending.due_ms = table_ms + max(delay_ms, at_ms - wall_ms) + 1
+    elif delay_ms or at_ms:
+        pending.due_ms = max(timestamp_ms + delay_ms, at_ms) if delay_ms else at_ms
+        pending.flags = IS_SCHEDULED
 
 
 def with_empty_for_null(encoded: bytes) -> bytes:
