@@ -103,9 +103,9 @@ KINDS: Final = {
     ),
 }
 _STAY_OPEN: Final = (
-    "producer/*/dropped",
-    "consumer/*/dropped",
-    "multi-topic/*/dropped",
+    "producer/asyncio/dropped",
+    "consumer/asyncio/dropped",
+    "multi-topic/asyncio/dropped",
     "group/*/dropped",
     "queue/*/dropped",
     "lease/*/dropped",

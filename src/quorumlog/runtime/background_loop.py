@@ -17,7 +17,7 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextvars import Context, copy_context
 from typing import Any, Final, Generic, Self, TypeVar
-from weakref import WeakKeyDictionary, WeakSet, finalize
+from weakref import WeakKeyDictionary, WeakMethod, WeakSet, finalize, ref
 
 from quorumlog.errors import Closed, QuorumlogError, WrongContext
 from quorumlog.runtime.affinity import (
@@ -32,6 +32,7 @@ from quorumlog.runtime.log_relay import guard_handlers
 from quorumlog.runtime.loop_thread import BorrowedThread, LoopPool, LoopThread
 
 T = TypeVar("T")
+_Close = Callable[[], Coroutine[Any, Any, None]]
 
 _ITEMS: Final = 256
 """How many items an iteration fetches with one change of thread."""
@@ -230,6 +231,13 @@ class BackgroundLoop:
         """In the event loop: do not count as dropped while ``task`` runs."""
         task.add_done_callback(lambda _: self)  # the callback is a reference to this object
 
+    def on_drop(self, handle: object, close: _Close) -> "finalize[..., object]":
+        """Run the method ``close`` in the event loop when ``handle`` becomes garbage. Detach the
+        result when the program closes the handle."""
+        finalizer = finalize(handle, _close_dropped_handle, ref(self), WeakMethod(close))
+        finalizer.atexit = False
+        return finalizer
+
     def _running_thread(self) -> LoopThread:
         if self._running is None and not self._closed:
             self._start_thread()
@@ -298,6 +306,17 @@ def _end_dropped(
         _inherited.extend((running, last))
     else:
         running.end_later(last())
+
+
+def _close_dropped_handle(owner: "ref[BackgroundLoop]", method: "WeakMethod[_Close]") -> None:
+    """The garbage collector calls this in any thread, so it takes no lock."""
+    background, close = owner(), method()
+    if background is None or close is None:
+        return
+    notice_fork()
+    running = background._running
+    if running is not None and not background.runs_in_parent:
+        running.start_soon(close)
 
 
 class _Call(Generic[T]):

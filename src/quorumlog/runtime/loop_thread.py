@@ -81,6 +81,7 @@ class LoopThread:
     daemon, so it does not keep a program from ending."""
 
     _ending: "_Ending | None" = None
+    _is_ending = False
 
     def __init__(
         self, *, shares_clock: bool, name: str = "quorumlog-client", pool: LoopPool | None = None
@@ -105,6 +106,15 @@ class LoopThread:
     def adopt(self, work: "asyncio.Task[Any]") -> None:
         """Note ``work`` as something that :meth:`end` cancels. Only :class:`BorrowedThread` needs
         that: the end of a whole thread cancels all its tasks."""
+
+    def start_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start ``work`` as a task, unless the end has begun by then. Any thread may call this."""
+
+        def start() -> None:
+            if not self._is_ending:
+                self.adopt(self.loop.create_task(work()))
+
+        self._call_soon(start)
 
     def end(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit.
@@ -190,6 +200,7 @@ class LoopThread:
         return True
 
     async def _end(self, last: Coroutine[Any, Any, None], timeout_s: float | None) -> None:
+        self._is_ending = True
         try:
             async with asyncio.timeout(timeout_s):
                 await last

@@ -78,6 +78,7 @@ class SyncRecordSource(Generic[V]):
         self._handling = source._handling
         self._waiting_thread: int | None = None
         self._fill_factor = FillFactor()
+        self._on_drop = background.on_drop(self, source._close)
 
     def __enter__(self) -> Self:
         self._background.run(self._source.open())
@@ -251,6 +252,7 @@ class SyncRecordSource(Generic[V]):
     def _close(self, ending: Ending) -> None:
         with contextlib.suppress(Closed):
             self._background.run(self._source._end(ending))
+        self._on_drop.detach()
         ending.warn_of_guess()
 
 

@@ -56,10 +56,13 @@ class SyncProducer(Handle, Generic[V]):
         self._inbox = RecordInbox(producer, background)
         self._outputs = producer._services.outputs
         producer._shares_futures = True
+        self._on_drop = background.on_drop(self, producer._close_dropped)
 
     def _reopen(self, fresh: Self) -> None:
         if not self._producer._closed:
+            fresh._on_drop.detach()
             super()._reopen(fresh)
+            self._on_drop = self._background.on_drop(self, self._producer._close_dropped)
 
     @property
     def topic(self) -> str:
@@ -74,6 +77,7 @@ class SyncProducer(Handle, Generic[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self._on_drop.detach()
         if error is None:
             self.close()
         else:

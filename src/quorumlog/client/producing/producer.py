@@ -580,6 +580,12 @@ class Producer(KeepsFormerNames, Generic[V]):
         with suppress(TimedOut):
             await self._settle(LAST_DELIVERY_S)
 
+    async def _close_dropped(self) -> None:
+        """Deliver the records, and close. After a loss, stay for the client to report it."""
+        await self._settle(None)
+        if not self._is_unfinished:
+            self.abort()
+
     async def _close_after_error(self) -> None:
         """Close without raising the error of a record, which would hide the program's error."""
         self._refuse()
