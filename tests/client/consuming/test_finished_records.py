@@ -225,10 +225,11 @@ def test_serializers_accept_values_and_empty_polls(client, kind, codec, value):
         assert yaml.safe_dump(consumer.getmany()) == "[]\n"
 
 
-def test_a_job_that_takes_the_values_of_one_batch_advances(client):
-    with group(client) as consumer:
-        consumer.next_batch().values()
-    assert committed(client) == 5
+def test_a_failed_loop_over_the_first_values_is_not_committed(client):
+    with closing(group(client)) as consumer, suppress(KeyError):
+        for _ in consumer.next_batch().values():
+            raise KeyError
+    assert committed(client) == 0
 
 
 @KINDS

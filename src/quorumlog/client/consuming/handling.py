@@ -72,7 +72,6 @@ class Handling:
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
         self._loops: list[_Loop] = []
-        self.batch_count = 0
         self.has_plain_list = False
         """The program has called ``values`` since its last read. Loops over those are not seen."""
 
@@ -104,7 +103,7 @@ class Handling:
         """
         is_reader = self.is_reader(caller)
         is_interrupted = self.is_interrupted(is_stopped)
-        is_in_doubt = is_interrupted or self._may_have_skipped(is_stopped)
+        is_in_doubt = is_interrupted or self.has_plain_list or self._has_unread
         has_left_loop = any(loop.exit and loop.rest == () for loop in self._loops)
         return Ending(
             is_interrupted,
@@ -112,10 +111,8 @@ class Handling:
             is_guess=is_commit_due and is_reader and (is_in_doubt or has_left_loop),
         )
 
-    def _may_have_skipped(self, is_stopped: bool) -> bool:
-        # A job that reads a single batch in each run has to advance.
-        if self.has_plain_list and (is_stopped or self.batch_count > 1):
-            return True
+    @property
+    def _has_unread(self) -> bool:
         return any(length_hint(loop.rest) for loop in self._loops)
 
     def is_interrupted(self, is_stopped: bool) -> bool:
@@ -127,7 +124,7 @@ class Handling:
             (error is not None and error is not self._outer_error)
             or is_crash
             or any(loop.has_failed for loop in self._loops)
-            or (is_stopped and any(length_hint(loop.rest) for loop in self._loops))
+            or (is_stopped and self._has_unread)
             or has_interrupted("")
         )
 
