@@ -97,13 +97,19 @@ def feed(client: Client, topic: str, stop: threading.Event) -> int:
 
 
 def run_pipeline(
-    cluster: LocalCluster, directory: Path, name: str, signals: Sequence[Signals], ttl_s: float
+    cluster: LocalCluster,
+    directory: Path,
+    name: str,
+    form: str,
+    signals: Sequence[Signals],
+    ttl_s: float,
 ) -> tuple[list[int], list[int]]:
     """Return the inputs and the outputs, by key and then in the order of their topic."""
+    name = f"{name}-{form}"
     rng = random.Random(SEED)
     variants = shuffled_for_ever(VARIANTS, rng)
     logs = (directory / f"{number}.log" for number in itertools.count())
-    arguments = "quorumlog://" + ",".join(cluster.servers), name, str(ttl_s)
+    arguments = "quorumlog://" + ",".join(cluster.servers), name, str(ttl_s), form
     stop_feeding = threading.Event()
 
     def start() -> Member:
@@ -139,14 +145,16 @@ def key_of(number: int) -> int:
 
 
 @pytest.mark.slow
-def test_a_pipeline_that_is_stopped_loses_and_repeats_no_record(cluster, tmp_path):
+@pytest.mark.parametrize("form", ["loop", "work"])
+def test_a_pipeline_that_is_stopped_loses_and_repeats_no_record(cluster, tmp_path, form):
     # With this time to live, a member that does not leave its group stalls the pipeline.
-    inputs, outputs = run_pipeline(cluster, tmp_path, "stopped", [SIGTERM], ttl_s=600)
+    inputs, outputs = run_pipeline(cluster, tmp_path, "stopped", form, [SIGTERM], ttl_s=600)
     assert outputs == inputs
 
 
 @pytest.mark.slow
-def test_a_pipeline_that_fails_or_is_killed_loses_no_record(cluster, tmp_path):
+@pytest.mark.parametrize("form", ["loop", "work"])
+def test_a_pipeline_that_fails_or_is_killed_loses_no_record(cluster, tmp_path, form):
     signals = [*LAST_LINES, SIGKILL, SIGKILL]
-    inputs, outputs = run_pipeline(cluster, tmp_path, "failing", signals, ttl_s=2)
+    inputs, outputs = run_pipeline(cluster, tmp_path, "failing", form, signals, ttl_s=2)
     assert list(dict.fromkeys(outputs)) == inputs

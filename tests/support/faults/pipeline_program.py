@@ -1,5 +1,7 @@
 """A service that copies the topic ``NAME-in`` to ``NAME-out``, as a user would write it.
 
+It has a loop, or uses ``work`` with batches and concurrency.
+
 SIGTERM stops it. The other signals make it fail:
 
 =======  ==================================================================================
@@ -11,14 +13,16 @@ SIGUSR2  synchronous: a signal handler raises an exception; asyncio: all tasks a
 """
 
 import asyncio
+import random
 import signal
 import sys
 import time
 
 import quorumlog
 
-address, name, ttl_s, client_kind, outermost, method = sys.argv[1:]
+address, name, ttl_s, form, client_kind, outermost, method = sys.argv[1:]
 has_begun = must_fail = False
+WORK = {"concurrency": 4, "batch_size": 5, "batch_wait_s": 0.01}
 
 
 def transform(record):
@@ -53,23 +57,44 @@ def consumer_and_producer(client):
 
 
 def copy():
+    def forward(records):
+        for record in records:
+            getattr(producer, method)(transform(record), key=record.key)
+
+    def handle(records):
+        time.sleep(random.uniform(0, 0.02))  # so that batches overtake each other
+        forward(records)
+
     signal.signal(signal.SIGUSR2, fail)
     with quorumlog.connect(address) as client:
         consumer, producer = consumer_and_producer(client)
         outer, inner = (consumer, producer) if outermost == "consumer" else (producer, consumer)
         with outer, inner:
-            for record in consumer:
-                getattr(producer, method)(transform(record), key=record.key)
+            if form == "work":
+                consumer.work(handle, **WORK)
+            else:
+                forward(consumer)
 
 
 async def copy_async():
+    async def forward(record):
+        await getattr(producer, method)(transform(record), key=record.key)
+
+    async def handle(records):
+        await asyncio.sleep(random.uniform(0, 0.02))
+        for record in records:
+            await forward(record)
+
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, cancel_all_tasks)
     async with quorumlog.connect_async(address) as client:
         consumer, producer = consumer_and_producer(client)
         outer, inner = (consumer, producer) if outermost == "consumer" else (producer, consumer)
         async with outer, inner:
-            async for record in consumer:
-                await getattr(producer, method)(transform(record), key=record.key)
+            if form == "work":
+                await consumer.work(handle, **WORK)
+            else:
+                async for record in consumer:
+                    await forward(record)
 
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
