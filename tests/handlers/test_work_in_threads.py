@@ -138,3 +138,13 @@ def test_a_signal_in_the_waiting_thread_lets_the_handlers_finish(client):
     finally:
         signal.signal(signal.SIGUSR1, previous)
     assert sorted(seen) == list(range(100 - client.group("g").describe().lag))
+
+
+def test_a_close_after_work_calls_on_revoked():
+    revoked = []
+    with quorumlog.connect("memory:") as own:
+        own.create_topic("in")
+        own.append_at("in", 0, 0, [b"1"])
+        with own.group_consumer("in", "g", on_revoked=revoked.extend) as consumer:
+            consumer.work(lambda _: consumer.stop())
+    assert revoked == [("in", 0)]

@@ -15,7 +15,9 @@ from typing import Any, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
 from quorumlog.client.defaults import LAST_DELIVERY_S
+from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
+from quorumlog.handlers.outputs import RunningHandlers
 from quorumlog.program_warnings import warn_of_loss
 
 MAX_UNCOUNTED: Final = 10_000
@@ -134,8 +136,10 @@ class OutputBarrier(Losses):
     """The open producers of one client, and all that they have lost, which is never reset. Use it
     in the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, shutdown: Shutdown) -> None:
         super().__init__(WeakSet())
+        self.shutdown = shutdown
+        self.running_handlers = RunningHandlers()
         self.producers: dict[OpenProducer, None] = {}
         """Each stays here until its close has ended. Any thread may add one."""
         self.feeds: dict[Feed, None] = {}
@@ -190,7 +194,7 @@ class OutputBarrier(Losses):
         for producer in list(self.producers):
             producer._refuse()
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._close_deadline_s):
+            async with asyncio.timeout_at(self._close_deadline_s), self.shutdown.limit():
                 await self.settled()
 
     def warn_of_losses(self, *, may_raise: bool) -> None:

@@ -81,6 +81,8 @@ class RecordRunner:
         loops = [self._start(self._read()), self._start(self._commit_at_intervals())]
         try:
             await source.cursor.wait(self._ending.wait)
+            if self._error is None and not self._has_time():
+                source.note_stop(self._options.grace_s + LAST_COMMIT_S)
             self.end()
             for task in loops:
                 task.cancel()
@@ -180,8 +182,11 @@ class RecordRunner:
     def _is_idle(self) -> bool:
         return not (self._calls or self._lanes.ready or self._lanes.backlog_count)
 
+    def _is_stopped(self) -> bool:
+        return self._source.cursor.is_stopped or (self._stop is not None and self._stop.is_set())
+
     def _is_ending(self) -> bool:
-        if self._source.cursor.is_stopped or (self._stop is not None and self._stop.is_set()):
+        if self._is_stopped():
             self.end()
         return self._ending.is_set()
 
@@ -210,7 +215,7 @@ class RecordRunner:
 
     def _has_time(self) -> bool:
         """Whether the work has reached its end, so that no shutdown waits for it."""
-        return self._is_at_end and not self._source.cursor.is_stopped
+        return self._is_at_end and not self._is_stopped()
 
     # -- calls ---------------------------------------------------------------------------------
 

@@ -57,6 +57,10 @@ class Source(ABC):
         self.runner = runner
         self._call_back = call_back
 
+    def note_stop(self, timeout_s: float) -> None:
+        """The program has stopped the work, which ends within ``timeout_s``."""
+        return
+
     def decoding_error(self, record: Any) -> BaseException | None:
         """Why ``record`` cannot be passed to the handler, if ``has_undecodable``."""
         return None

@@ -103,7 +103,7 @@ class QueueSource(Source):
         await self._queue.open()
 
     async def get(self) -> Delivery:
-        return _JobDelivery(await self._queue.get(), self._retry_delay_s)
+        return _JobDelivery(await self._queue._take_for_work(Job), self._retry_delay_s)
 
     async def close(self) -> None:
         await self._queue.close()

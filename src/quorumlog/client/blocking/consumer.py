@@ -185,7 +185,7 @@ class SyncRecordSource(Generic[V]):
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
-        self._cursor.stop()
+        self._source.stop()
 
     @property
     def is_stopped(self) -> bool:

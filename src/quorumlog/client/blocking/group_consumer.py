@@ -115,6 +115,8 @@ class SyncGroupConsumer(Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
+        A batch whose ``values()`` the program has taken is always in doubt.
+
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
         thread = threading.get_ident()
@@ -244,6 +246,7 @@ class SyncGroupConsumer(Generic[V]):
         if (renewer := self._member._services.tables.renewer) is not None:
             self._background.run(renewer.prepare(options.concurrency))
         source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
+        self._handling.note_read(threading.get_ident())  # `close` calls back only in this thread
         work_in_threads(source, handler, options, stop, self._background)
 
     def stop(self) -> None:
@@ -254,7 +257,7 @@ class SyncGroupConsumer(Generic[V]):
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
-        self._cursor.stop()
+        self._member.stop()
 
     @property
     def is_stopped(self) -> bool:

@@ -241,6 +241,9 @@ class SyncProducer(Handle, Generic[V]):
     def close(self) -> None:
         """Flush, and accept no further records. Takes at most the delivery timeout. Can be called
         again. If the call is interrupted, the records are still being sent.
+
+        After the ``stop`` of a consumer or queue, the closes of its client share 25 s. This then
+        raises ``OutcomeUnknown``, and the records are sent until the client is closed.
         """
         self._background.run(self._producer.close())
 

@@ -30,7 +30,10 @@ _STOP_CHECK_S: Final = 0.05
 class SyncJob(Delivery[V]):
     """As :class:`Job`. Any thread can settle it."""
 
-    __slots__ = ("_background",)
+    __slots__ = ("_background", "_queue")
+
+    _queue: "SyncQueue[V]"
+    """A queue that the program has dropped stays open for its jobs."""
 
     def __init__(self, background: BackgroundLoop, *delivery: Any) -> None:
         """Use ``queue.get``."""
@@ -75,18 +78,20 @@ class SyncQueue(Handle, Generic[V]):
         self.group = queue.group
         self._queue = queue
         self._background = background
+        self._on_drop = background.on_drop(self, queue.close)
 
     def _reopen(self, fresh: Self) -> None:
         if self.is_stopped:
             fresh.stop()
         if not self._queue._is_closed:
+            fresh._on_drop.detach()
             super()._reopen(fresh)
+            self._on_drop = self._background.on_drop(self, self._queue.close)
 
     def _job(self, *delivery: Any) -> SyncJob[V]:
-        return SyncJob(self._background, *delivery)
-
-    def _take(self) -> Awaitable[SyncJob[V]]:
-        return self._queue.take(self._job)
+        job: SyncJob[V] = SyncJob(self._background, *delivery)
+        job._queue = self
+        return job
 
     def __enter__(self) -> Self:
         self.open()
@@ -109,13 +114,14 @@ class SyncQueue(Handle, Generic[V]):
         """
         with suppress(Closed):
             self._background.run(self._queue.close())
+        self._on_drop.detach()
 
     def __iter__(self) -> Iterator[SyncJob[V]]:
         return self
 
     def __next__(self) -> SyncJob[V]:
         try:
-            return self._hand_over(self._take)
+            return self._hand_over(lambda: self._queue.take(self._job))
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -124,6 +130,7 @@ class SyncQueue(Handle, Generic[V]):
 
         Raises:
             TimedOut: there was none within ``timeout_s``, or the queue is stopped.
+            Unavailable: the queue could not rejoin its group for 120 s. It keeps trying.
             UnknownTopic: the topic or the group was deleted.
         """
         return self._hand_over(lambda: self._queue._get(self._job, timeout_s))
@@ -246,7 +253,13 @@ class _ThreadWork(Generic[V]):
         self._stop = stop
         inner = queue._queue
         self._runner = JobRunner(
-            self._take, self._handle, callables.ran, options, inner._rng, inner._job_durations
+            self._take,
+            self._handle,
+            callables.ran,
+            options,
+            inner._rng,
+            inner._job_durations,
+            inner._shutdown,
         )
         self._task: asyncio.Task[BaseException | None] | None = None
         self._running = threading.Lock()
@@ -272,7 +285,7 @@ class _ThreadWork(Generic[V]):
             return await self._runner.run(self._queue._queue._stopped)
 
     async def _take(self) -> SyncJob[V]:
-        job = await self._queue._take()
+        job = await self._queue._queue._take_for_work(self._queue._job)
         # `wait` sees the event only later. Other kinds of events could block the event loop.
         if type(self._stop) is threading.Event and self._stop.is_set():
             job._settle_soon(GIVEN_BACK)
@@ -283,4 +296,5 @@ class _ThreadWork(Generic[V]):
         return self._threads.call(copy_context(), self._call, job)
 
     def _call(self, job: SyncJob[V]) -> object:
-        return callables.joined(self._handler(job))
+        with job._running():
+            return callables.joined(self._handler(job))

@@ -154,6 +154,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
+        self._services.outputs.shutdown.begin()
         self._cursor.stop()
 
     @property
@@ -182,7 +183,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         try:
             if self._is_commit_due and not ending.is_interrupted:
                 has_finished = ending.has_finished or self._has_read_after_stop
-                await self._commit_processed(has_finished=has_finished)
+                async with self._services.outputs.shutdown.limit_commit():
+                    await self._commit_processed(has_finished=has_finished)
         finally:
             self._commits_at_stop = False
             await self._close()

@@ -74,6 +74,9 @@ class TopicSource(Source):
                 taken += records
         return taken
 
+    def note_stop(self, timeout_s: float) -> None:
+        self._services.outputs.shutdown.begin(timeout_s)
+
     def decoding_error(self, record: Any) -> BaseException | None:
         return record.value if isinstance(record.value, UndecodableValue) else None
 

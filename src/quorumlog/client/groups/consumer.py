@@ -83,6 +83,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """Use ``client.group_consumer``."""
         self.group = member.group
         self._member = member
+        member.close_with(self)
         self._callbacks = callbacks
         self._cursor = member.cursor
         self._handling = Handling()
@@ -121,6 +122,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         over the records, after a loop has left a list or batch early, or in another task than the
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
+
+        A batch whose ``values()`` the program has taken is always in doubt.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
@@ -285,7 +288,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
-        self._cursor.stop()
+        self._member.stop()
 
     @property
     def is_stopped(self) -> bool:

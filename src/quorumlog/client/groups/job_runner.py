@@ -29,6 +29,7 @@ from typing import Any, Final, Generic, cast
 
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
+from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.handlers.failures import unwrapped, with_message
 from quorumlog.handlers.options import HANDLER, WorkOptions
@@ -61,6 +62,7 @@ class JobRunner(Generic[J]):
         options: WorkOptions,
         rng: random.Random,
         durations: Histogram | None,
+        shutdown: Shutdown,
     ) -> None:
         """Prepare the work, which ``run`` begins.
 
@@ -71,6 +73,7 @@ class JobRunner(Generic[J]):
             durations: the metric for the time that the handler takes.
         """
         self._durations = durations
+        self._shutdown = shutdown
         self._get = get
         self._handler = handler
         self._check = check
@@ -105,6 +108,7 @@ class JobRunner(Generic[J]):
         self._ends.append(asyncio.create_task(asyncio.Event().wait()))
         try:
             await asyncio.wait(self._ends, return_when=asyncio.FIRST_COMPLETED)
+            self._shutdown.begin(self._options.grace_s)
             self.stop()
             for task, job in self._tasks.items():
                 if job is None:

@@ -180,10 +180,30 @@ def can_join_again(error: QuorumlogError) -> bool:
     return can_retry(error) or isinstance(error, AssignmentLost | LeaseEnded | RevisionCompacted)
 
 
-async def report_outage(
+async def join_again(
+    services: GroupServices,
+    group: str,
+    join_once: Callable[[], Awaitable[None]],
+    timeout_s: float,
+    report: Callable[[Unavailable], None],
+) -> None:
+    """Try until ``join_once`` returns or fails for good. Call ``report`` every ``timeout_s``."""
+    reporting = asyncio.create_task(_report_outage(services, group, timeout_s, report))
+    try:
+        while True:
+            await asyncio.sleep(RETRY_S)
+            try:
+                return await join_once()
+            except QuorumlogError as error:
+                if not can_join_again(error):
+                    raise
+    finally:
+        reporting.cancel()
+
+
+async def _report_outage(
     services: GroupServices, group: str, timeout_s: float, report: Callable[[Unavailable], None]
 ) -> None:
-    """Call ``report`` after each ``timeout_s``. A member runs this while it tries to join again."""
     clock = services.readers.nodes.clock
     with clock:
         due_s = clock.time() + timeout_s

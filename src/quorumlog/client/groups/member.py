@@ -38,6 +38,7 @@ from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
+from weakref import ref
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
@@ -183,6 +184,8 @@ class Member(Generic[V]):
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self._services = services
+        self._shutdown = services.readers.outputs.shutdown
+        self._consumer: ref[object] | None = None
         self._finder = TopicFinder(
             topics, services.list_topics, services.readers.leader_calls, services.tables.timeout_s
         )
@@ -275,20 +278,13 @@ class Member(Generic[V]):
 
     async def _join_again(self) -> None:
         timeout_s = self.options.reader.retry_timeout_s
-        reporting = self._tasks.start(
-            joining.report_outage(self._services, self.group, timeout_s, self._note_outage),
-            self.group,
-        )
         try:
-            while True:
-                await asyncio.sleep(RETRY_S)
-                try:
-                    return await self._join()
-                except QuorumlogError as error:
-                    if not joining.can_join_again(error):
-                        return self._fail(error)
+            await joining.join_again(
+                self._services, self.group, self._join, timeout_s, self._note_outage
+            )
+        except QuorumlogError as error:
+            self._fail(error)
         finally:
-            reporting.cancel()
             self._outage = None
 
     def _note_outage(self, error: QuorumlogError) -> None:
@@ -326,6 +322,7 @@ class Member(Generic[V]):
                 while (remaining_s := due_s - self.now_s()) > 0:
                     await self._apply(lease, await _poll(watch, remaining_s))
                 await self._store(self._automatic(self._owned.values()))
+                self._close_if_dropped()
         except QuorumlogError as error:
             if joining.can_join_again(error):
                 self.leave(str(error), lease)
@@ -452,6 +449,7 @@ class Member(Generic[V]):
         if self._services.readers.nodes.affinity.is_unusable:
             return
         self._is_closed = True
+        self._consumer = None
         self.cursor.clear()
         self._wakeup.head_start.end()
         self._notify()
@@ -461,7 +459,8 @@ class Member(Generic[V]):
         async with self._closing:
             try:
                 with suppress(AssignmentLost):
-                    await self._store(self._positions_at_close(has_revoked))
+                    async with self._shutdown.limit_commit():
+                        await self._store(self._positions_at_close(has_revoked))
             finally:
                 lease, self._lease = self._lease, None
                 revoking = None if lease is None else lease._abandon()
@@ -471,7 +470,33 @@ class Member(Generic[V]):
                 self._rotation = Rotation(self._wakeup.head_start, self._wakeup.notify)
                 await self._tasks.close()
                 if revoking is not None:
-                    await asyncio.wait([revoking])
+                    with suppress(TimeoutError):  # the lease expires instead
+                        async with self._shutdown.limit():
+                            await asyncio.wait([revoking])
+
+    def stop(self) -> None:
+        """Any thread and any signal handler may call this."""
+        self._shutdown.begin()
+        self.cursor.stop()
+
+    def close_with(self, consumer: object) -> None:
+        """Leave the group when ``consumer`` has become garbage."""
+        self._consumer = ref(consumer, self._on_dropped)
+
+    def _on_dropped(self, _: object) -> None:
+        """The garbage collector calls this in any thread."""
+        if self._following is not None and not self._services.readers.nodes.affinity.is_unusable:
+            with suppress(RuntimeError):  # the event loop is closed
+                self._following.get_loop().call_soon_threadsafe(self._close_if_dropped)
+
+    def _close_if_dropped(self) -> None:
+        """Leave without a commit, but only after an automatic one that is due anyway."""
+        if self._consumer is None or self._consumer() is not None:
+            return
+        due = self._automatic(self._owned.values())
+        if all(position == owned.committed for owned, position in due.items()):
+            self._consumer, self.commits_automatically = None, False
+            self._services.tables.tasks.start(self.close(), self.group, is_cleanup=True)
 
     def _positions_at_close(self, has_revoked: bool) -> dict[_Owned, int]:
         positions = self._automatic(self._owned.values())

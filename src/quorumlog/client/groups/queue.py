@@ -10,10 +10,12 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Generic, Self
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
+from quorumlog.client.defaults import DEFAULT_RETRY_TIMEOUT_S
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import J, Job
@@ -30,6 +32,7 @@ from quorumlog.errors import (
     PermissionDenied,
     QuorumlogError,
     TimedOut,
+    Unavailable,
 )
 from quorumlog.handlers.coroutines import awaiting
 from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
@@ -45,9 +48,12 @@ from quorumlog.protocol.names import (
 )
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.pacer import Pacer
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +71,8 @@ class Queue(KeepsFormerNames, Generic[V]):
 
     Use it in an ``async with`` statement. Any number of tasks can get jobs from it.
 
-    While the cluster cannot be reached, the queue waits, and then joins the group again.
+    While the cluster cannot be reached, the queue tries to join the group again. A read raises
+    ``Unavailable`` after each 120 s of that, and ``work`` keeps waiting.
     """
 
     _former_names = ("job_durations", "rng")
@@ -79,6 +86,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         self._rng = services.tables.rng
         self._job_durations = services.metrics.job_durations(group) if services.metrics else None
         self._services = services
+        self._shutdown = services.readers.outputs.shutdown
         self._options = options
         self._port = services.port(QUEUE_TABLE + group)
         self._table: AsyncTable[bytes] = AsyncTable(self._port, None)
@@ -88,6 +96,8 @@ class Queue(KeepsFormerNames, Generic[V]):
         self._waiting = 0
         self._pacer = Pacer()
         self._error: QuorumlogError | None = None
+        self._outage: Unavailable | None = None
+        """It is raised once, and the queue continues to try to join."""
         self._tasks = Tasks()
         self._opening = asyncio.Lock()
         self._is_open = self._is_closed = self._is_stopped = False
@@ -196,11 +206,18 @@ class Queue(KeepsFormerNames, Generic[V]):
             self._wake()
 
     async def _join_again(self) -> None:
-        await asyncio.sleep(joining.RETRY_S)
         try:
-            await self._join()
+            await joining.join_again(
+                self._services, self.group, self._join, DEFAULT_RETRY_TIMEOUT_S, self._note_outage
+            )
         except QuorumlogError as error:
             self._ended(error)
+        finally:
+            self._outage = None
+
+    def _note_outage(self, error: Unavailable) -> None:
+        self._outage = error
+        self._wake()
 
     def stop(self) -> None:
         """End iteration and ``work`` after the current jobs, and give back the prefetched ones.
@@ -208,6 +225,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         This never waits or raises, so a signal handler or any thread can call it at any time. The
         jobs that the program has can be settled until the queue is closed.
         """
+        self._shutdown.begin()
         self._is_stopped = True
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed
@@ -253,6 +271,7 @@ class Queue(KeepsFormerNames, Generic[V]):
 
         Raises:
             TimedOut: there was none within ``timeout_s``, or the queue is stopped.
+            Unavailable: the queue could not rejoin its group for 120 s. It keeps trying.
             UnknownTopic: the topic or the group was deleted.
         """
         return await self._get(Job, timeout_s)
@@ -283,8 +302,21 @@ class Queue(KeepsFormerNames, Generic[V]):
                 return kind(message, sequence, session, self.topic, self._options.codec)
             if self._error is not None:
                 raise self._error
+            if self._outage is not None:
+                outage, self._outage = self._outage, None
+                raise outage
             await self._wait(session)
         raise StopAsyncIteration
+
+    async def _take_for_work(self, kind: Callable[..., J]) -> J:
+        """As :meth:`take` for an open queue, but only log an outage."""
+        while True:
+            try:
+                return await self.take(kind)
+            except Unavailable as error:
+                if error is self._error:
+                    raise
+                _log.warning("group_left", group=self.group, reason=str(error))
 
     async def _wait(self, session: Session | None) -> None:
         waiter = asyncio.get_running_loop().create_future()
@@ -305,7 +337,8 @@ class Queue(KeepsFormerNames, Generic[V]):
     def _wake(self) -> None:
         """Wake one waiting task for each received record, or all after an error or a stop."""
         count = 0 if self._session is None else len(self._session.received)
-        while self._waiters and (count or self._error is not None or self._is_stopped):
+        wakes_all = self._error is not None or self._outage is not None or self._is_stopped
+        while self._waiters and (count or wakes_all):
             waiter = self._waiters.popleft()
             if not waiter.done():
                 waiter.set_result(None)
@@ -360,7 +393,13 @@ async def work_in_tasks(
     with awaiting(handler) as handle:
         check = callables.refuse_generator
         runner = JobRunner(
-            queue.__anext__, handle, check, options, queue._rng, queue._job_durations
+            partial(queue._take_for_work, Job),
+            handle,
+            check,
+            options,
+            queue._rng,
+            queue._job_durations,
+            queue._shutdown,
         )
         error = await runner.run(queue._stopped, stop or asyncio.Event())
     if error is not None:

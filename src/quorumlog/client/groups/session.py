@@ -331,6 +331,13 @@ class Session:
     async def close(self) -> None:
         """Give back what no handler has begun, send all outcomes, and leave the group."""
         self._leave()
+        try:
+            async with self.outputs.shutdown.limit():
+                await self._until_left()
+        except TimeoutError:
+            self._end(AssignmentLost(self.group))
+
+    async def _until_left(self) -> None:
         await self._has_ended.wait()
         await asyncio.wait([self._receiving, self._settling])
         # If the last call got no response, the revocation would wait in vain too.

@@ -68,7 +68,7 @@ from quorumlog.errors import (
     RecordTooLarge,
     TimedOut,
 )
-from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
+from quorumlog.handlers.outputs import HandlerOutputs, RunningHandlers, current_outputs
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
@@ -256,6 +256,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         """The futures that calls of ``send`` wait for. The barrier's weak set is slower."""
         self._shares_futures = False
         """Whether the library reads the futures of records too, for a thread or a span."""
+        self._running_handlers = services.outputs.running_handlers
         self._handler_outputs: dict[asyncio.Future[Any], FutureOutput] = {}
         """The unacknowledged records with futures that handlers have produced."""
 
@@ -358,7 +359,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._add_waiting(content, key, headers, partition, timestamp, future)
         else:
             self._buffer.size_bytes += len(record)
-            if (outputs := current_outputs.get()) is not None:
+            if outputs := current_outputs.get() or self._running_handlers:
                 self._attribute(future, outputs)
             self._add(record, key, partition, future)
         return future
@@ -399,7 +400,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._turn_thread != get_ident() or self._turn_forks != forks():
             self._begin_turn()
         self._buffer.size_bytes += len(record)
-        if (outputs := current_outputs.get()) is not None:
+        if outputs := current_outputs.get() or self._running_handlers:
             self._add(record, key, partition, self._attribute(on_delivery, outputs))
         else:
             self._add(record, key, partition, on_delivery)
@@ -510,10 +511,19 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     async def close(self) -> None:
         """Flush, and accept no further records. Takes at most the delivery timeout. Can be called
-        again. If the call is interrupted, the records are still being sent."""
+        again. If the call is interrupted, the records are still being sent.
+
+        After the ``stop`` of a consumer or queue, the closes of its client share 25 s. This then
+        raises ``OutcomeUnknown``, and the records are sent until the client is closed.
+        """
         self._services.affinity.check_loop(asyncio.get_running_loop())
         self._refuse()
-        await self._settle(None)
+        try:
+            async with self._services.outputs.shutdown.limit():
+                await self._settle(None)
+        except TimeoutError:
+            if report := self._take_loss_report("the time after the stop ran out"):
+                raise OutcomeUnknown(report) from None
         try:
             self._raise_unreported()
         finally:
@@ -577,8 +587,9 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     async def _deliver(self) -> None:
         """Give the records their last chance."""
-        with suppress(TimedOut):
-            await self._settle(LAST_DELIVERY_S)
+        with suppress(TimedOut, TimeoutError):
+            async with self._services.outputs.shutdown.limit():
+                await self._settle(LAST_DELIVERY_S)
 
     async def _close_dropped(self) -> None:
         """Deliver the records, and close. After a loss, stay for the client to report it."""
@@ -798,10 +809,13 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._buffer.admit(place, len(record), add)
 
     def _attribute(
-        self, receiver: "asyncio.Future[Any] | OnDelivery", outputs: HandlerOutputs | None
+        self,
+        receiver: "asyncio.Future[Any] | OnDelivery",
+        outputs: HandlerOutputs | RunningHandlers | None,
     ) -> Receiver:
         """Make accepted records outputs of their handler, if any. Returns the receiver to use."""
-        if outputs is None:
+        outputs = outputs or self._running_handlers
+        if not outputs:
             return receiver
         if callable(receiver):
             callback = CallbackOutput(self, receiver)

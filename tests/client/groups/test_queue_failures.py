@@ -1,0 +1,68 @@
+"""A queue whose cluster is down, or whose handlers lose records outside of their context."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context, copy_context
+
+import pytest
+
+import quorumlog
+from quorumlog import Unavailable
+from support.coordinators import on_nodes
+from support.group_members import fill, send
+
+
+def test_a_job_fails_with_the_record_of_its_thread_pool():
+    def handle(job):
+        pool.submit(producer.produce, b"output").result()
+        queue.stop()
+
+    with quorumlog.connect("memory:") as client, ThreadPoolExecutor() as pool:
+        client.create_topic("in")
+        client.append_at("in", 0, 0, [b"job"])
+        client.fence("in", 0, 2)
+        producer = client.producer("in", fencing_token=1)
+        with client.queue("in", "q") as queue:
+            queue.work(handle)
+        producer.abort()
+        assert client.group("q").describe().lag == 1
+
+
+@pytest.mark.parametrize("has_earlier_context", [False, True])
+@on_nodes(1)
+async def test_a_job_fails_with_the_record_of_another_task(cluster, client, has_earlier_context):
+    await fill(client, "in", 1, 2)
+    await client.fence("in", 0, 2)
+    producer, contexts, runs = client.producer("in", fencing_token=1), [], []
+
+    async def handle(job):
+        contexts.append(copy_context() if has_earlier_context else Context())
+        runs.append(job.offset)
+        if runs == [0, 1]:
+            await asyncio.create_task(producer.produce(b"output"), context=contexts[0])
+
+    async with client.queue("in", "q") as queue:
+        cluster.loop.call_later(10, queue.stop)
+        await queue.work(handle)
+    producer.abort()
+    assert runs == [0, 1, 1]
+
+
+@on_nodes(1)
+async def test_a_read_reports_a_dead_cluster_and_work_outlasts_it(cluster, client, monkeypatch):
+    monkeypatch.setattr("quorumlog.client.groups.queue.DEFAULT_RETRY_TIMEOUT_S", 3)
+
+    async def handle(job):
+        worker.stop()
+
+    await client.create_topic("in")
+    async with client.queue("in", "a") as reader, client.queue("in", "b") as worker:
+        working, node = asyncio.create_task(worker.work(handle)), cluster.leader()
+        cluster.crash(node)
+        for read in (reader.get, reader.__anext__):
+            with pytest.raises(Unavailable, match="could not rejoin group 'a'"):
+                await asyncio.wait_for(read(), 20)
+        cluster.restart(node)
+        await send(client, "in", [b"job"])
+        assert (await reader.get(30)).value == b"job"
+        await working
