@@ -309,6 +309,8 @@ class LogService:
             appended_by_ms=found.appended_by_ms,
             may_have_holes=found.may_have_holes,
         )
+        for lost in found.lost:
+            response.losses.add(start=lost.start, end=lost.stop)
         if count := request.records_before:
             offset = await broker.start_of_last(topic, partition, count, found.offset, topic_id)
             response.offset, response.is_counted = offset, True

@@ -51,6 +51,10 @@ class Generation(NamedTuple):
         return Generation(((reached + 1) // _STEP + 1) * _STEP + loss)
 
     @staticmethod
+    def containing(index: int) -> "Generation":
+        return Generation(index // _INDEXES)
+
+    @staticmethod
     def beginning_at(index: int) -> "Generation | None":
         number, rest = divmod(index, _INDEXES)
         if rest or number < _STEP or number % _STEP > max(Loss):

@@ -23,6 +23,7 @@
     ├── UndecodableEvent           the data of an event does not fit the class of its type
     ├── UnknownEventType           no class is registered for the type of an event
     ├── OffsetOutOfRange           has the offset and the range that can be read
+    ├── HistoryLost                a reader of events has read some that a recovery has given up
     ├── IndexOutOfRange            the log does not have this batch, or no longer has it
     ├── Unavailable                retryable: try again, or at another node
     │   ├── NotLeader              has the leader's address if it is known
@@ -420,6 +421,28 @@ class OffsetOutOfRange(QuorumlogError, LookupError):
         return {"offset": str(self.offset), "start": str(self.start), "end": str(self.end)}
 
 
+class HistoryLost(QuorumlogError):
+    """A reader of events cannot continue at ``position``, because the events before it are lost.
+
+    A recovery or a repair has given up the positions ``[start, end)``. New events begin at ``end``.
+    """
+
+    reason = "HISTORY_LOST"
+
+    def __init__(self, position: int, start: int, end: int) -> None:
+        super().__init__(
+            f"cannot continue at position {position}: a recovery or a repair has given up the "
+            f"events from position {start} on. Rebuild what was derived from them, or accept the "
+            f"loss and continue at position {end}"
+        )
+        self.position = position
+        self.start = start
+        self.end = end
+
+    def details(self) -> dict[str, str]:
+        return {"position": str(self.position), "start": str(self.start), "end": str(self.end)}
+
+
 class IndexOutOfRange(QuorumlogError, LookupError):
     """The log does not have the batch with this index, or no longer has it."""
 
@@ -655,7 +678,7 @@ class ComparisonFailed(Conflict):
 
 
 class RevisionCompacted(QuorumlogError, LookupError):
-    """Compaction or a restore has removed changes that a watch from ``revision`` would need.
+    """Compaction, a recovery or a restore has removed changes that a watch needs.
 
     The table has all changes from ``resume_revision`` on.
     """
@@ -663,7 +686,7 @@ class RevisionCompacted(QuorumlogError, LookupError):
     reason = "REVISION_COMPACTED"
 
     def __init__(self, revision: int, resume_revision: int, *, is_restored: bool = False) -> None:
-        cause = "a restore from a backup" if is_restored else "compaction"
+        cause = "a recovery or a restore from a backup" if is_restored else "compaction"
         super().__init__(
             f"{cause} has removed changes after revision {revision}, and the table has all from "
             f"revision {resume_revision} on: list the keys again, and watch from the revision "
@@ -838,8 +861,8 @@ class ForeignReadModel(ProjectionError):
         super().__init__(
             f"the read model of the projection {name!r} contains an event that the event store "
             f"does not have at position {position}: it was built from another store, or the store "
-            "was restored from a backup. Use the database that belongs to the store, or increase "
-            "the version of the projection to build it again"
+            "was recovered, repaired or restored from a backup. Use the database that belongs to "
+            "the store, or increase the version of the projection to build it again"
         )
         self.name = name
         self.position = position

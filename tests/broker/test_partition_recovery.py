@@ -307,7 +307,8 @@ def test_retention_by_records_keeps_the_surviving_records():
         async with cluster.client() as client:
             await client.alter_topic(TOPIC, retention_records=1000, force=True)
         (step,) = await cluster.recover()
-        assert step.reuses_offsets
+        assert (step.reuses_offsets, step.has_retention_records) == (False, True)
+        assert step.records_loss
         await cluster.produce(b"new")
         await asyncio.sleep(5.0)
         assert await cluster.values() == [*FIRST, b"new"]

@@ -1,12 +1,14 @@
 """``cluster recover-partitions``: the plan, the confirmation and the exit code."""
 
 import json
+import re
 from types import SimpleNamespace
 
 import pytest
 
 from cli.runner import invoke
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.names import GROUP_TABLE
 from support.hooked_cluster import HookedCluster
 
 COMMAND = ("cluster", "recover-partitions")
@@ -62,3 +64,22 @@ def test_a_partition_that_is_left_fails_the_command_but_not_the_others(cluster):
     document = json.loads(outcome.out)
     assert (outcome.code, document["done"], confirmed) == (1, False, [LOSSY])
     assert [each["recovered"] for each in document["partitions"]] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("fields", "note"),
+    [
+        ({"records_loss": True}, "have read lost events stop with an error"),
+        ({}, "may not notice that they have read lost events"),
+        ({}, "do not write their lost outputs again"),
+        ({"reuses_offsets": True}, "upgrade n1 first"),
+        ({"has_retention_records": True}, "remove retention_records from t before a downgrade"),
+        ({"is_table": True}, "transactions of t .* writes them twice"),
+        ({"is_table": True, "topic": f"{GROUP_TABLE}g"}, "group g .* outputs are written twice"),
+    ],
+)
+def test_the_plan_lists_what_is_affected(cluster, fields, note):
+    planning(cluster, pb.PartitionRecovery(**{"topic": "t"} | fields, node="n1", loss="newest"))
+    assert re.search(note, invoke(cluster, *COMMAND).out)
+    (step,) = json.loads(invoke(cluster, *COMMAND, "--json").out)["partitions"]
+    assert any(re.search(note, each) for each in step["consequences"])

@@ -75,6 +75,7 @@ def _topics(client: Any, name: str) -> None:
         producer.submit_many([b"e"], partition=0)
         producer.flush(timeout_s=LONG_S)
     assert [client.offset(name, 0, each) for each in (PAST, 2, FUTURE)] == [0, 2, 5]
+    assert client.lost_offsets(name, 0) == []
     assert len(client.fetch(name, 0, 4, max_wait_s=SHORT_S)) == 1
     client.commit_checkpoint(name, "c", {0: 1}, fencing_token=7)
     client.delete_before(name, 0, 1)

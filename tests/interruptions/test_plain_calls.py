@@ -82,7 +82,7 @@ async def a_listing_is_whole(client, point):
     await check_read(point, partial(client.list_keys, "keyed", key), bytes.decode, [key])
 
 
-@scenarios.of("newest fetch offset offsets")
+@scenarios.of("newest fetch offset offsets lost_offsets")
 async def reads_get_their_own_responses(client, point):
     key = await _filled(client)
 
@@ -90,6 +90,7 @@ async def reads_get_their_own_responses(client, point):
         end = await done(client.offset("keyed", 0, "latest"))
         assert (await done(client.newest("keyed", key))).offset == end - 1
         assert (await done(client.offsets("keyed")))[0].end == end
+        assert await done(client.lost_offsets("keyed", 0)) == []
         (batch,) = await done(client.fetch("keyed", 0, end - 2))
         assert [record.value for record in batch] == [b"0", b"1"]
 

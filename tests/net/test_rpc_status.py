@@ -29,6 +29,7 @@ CLIENT_ERRORS = (
     errors.ProjectionReplaced,
     errors.ProjectionFailed,
     errors.ForeignReadModel,
+    errors.HistoryLost,
 )
 """Errors that nodes do not send as a status."""
 

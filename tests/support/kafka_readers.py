@@ -7,7 +7,7 @@ import confluent_kafka
 _WAIT_S = 60
 
 
-def read_to_end(servers, topic, partitions, isolation):
+def read_to_end(servers, topic, partitions, isolation, start=0):
     """Return the messages up to the end that a consumer with this ``isolation.level`` sees."""
     settings = {
         "bootstrap.servers": servers,
@@ -19,7 +19,7 @@ def read_to_end(servers, topic, partitions, isolation):
     }
     messages, ended = [], set()
     with closing(confluent_kafka.Consumer(settings)) as consumer:
-        consumer.assign([confluent_kafka.TopicPartition(topic, each, 0) for each in partitions])
+        consumer.assign([confluent_kafka.TopicPartition(topic, each, start) for each in partitions])
         while len(ended) < len(partitions):
             message = consumer.poll(_WAIT_S)
             if message.error():

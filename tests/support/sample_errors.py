@@ -24,6 +24,7 @@ SPECIAL: dict[type[QuorumlogError], QuorumlogError] = {
     errors.ProjectionLocked: errors.ProjectionLocked("orders", 2),
     errors.ProjectionReplaced: errors.ProjectionReplaced("orders", 1, 2),
     errors.ProjectionFailed: errors.ProjectionFailed("orders", 7, "ordered", "KeyError: 'id'"),
+    errors.HistoryLost: errors.HistoryLost(7, 5, 2_000_000_000),
     errors.ForeignReadModel: errors.ForeignReadModel("orders", 7),
     errors.ComparisonFailed: errors.ComparisonFailed([errors.FailedComparison("a", 3, 5)]),
     errors.RevisionCompacted: errors.RevisionCompacted(3, 9),

@@ -29,8 +29,11 @@ _NOT_FILTERED = "The response lacks is_filtered, so the receiver applies the fil
 _NO_NEW_CODECS = "Below level 0.4, no batch has a codec that depends on it."
 _NO_USAGE = "The response has no size and no rates, which means unknown."
 _ONE_PAGE = "The response has everything, and names no further page."
+_OF_THE_PLAN = "The client returns it with the plan that it confirms, and no node reads it."
 
 HARMLESS = {
+    "quorumlog.v1.PartitionRecovery.records_loss": _OF_THE_PLAN,
+    "quorumlog.v1.PartitionRecovery.has_retention_records": _OF_THE_PLAN,
     "quorumlog.v1.AlterTopicRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ConsumeRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.DeleteBeforeRequest.topic_id": _NO_TOPIC_IDS,

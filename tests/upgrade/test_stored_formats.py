@@ -6,17 +6,22 @@ earlier levels must keep their effects.
 
 import os
 import pickle
+import re
 import subprocess
 import sys
+from collections import Counter
+from pathlib import Path
 from random import Random
 
 import pytest
 
+import quorumlog
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import (
     LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
+    NEWEST,
     check_level,
     raise_command,
 )
@@ -32,9 +37,12 @@ from upgrade.release import (
     source_of,
 )
 
-IGNORED_BY_RELEASE_0_5: set[str] = set()
-"""Release 0.4 has the same level, so it must ignore these too. Anything else that is new needs a
-feature level 0.6, which does not exist yet."""
+IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}
+"""Only new names in a released format belong here, with a test that releases 0.4 and 0.5 keep them
+and work as before (``tests/node/repair/test_lost_events.py``)."""
+
+NEEDS_LEVEL_0_6: set[str] = set()
+"""All else that release 0.5 does not know. The first entry needs that level to be added."""
 
 IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
 
@@ -92,7 +100,34 @@ def test_everything_that_an_earlier_release_does_not_know_is_listed():
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
     assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
     assert of_0_5 - of_0_4 == IGNORED_BY_RELEASE_0_4
-    assert present - of_0_5 == IGNORED_BY_RELEASE_0_5
+
+
+def versions_in(package: Path) -> Counter[str]:
+    """The magics and format numbers among the constants of all modules, wherever they are."""
+    found = Counter()
+    constant = re.compile(
+        r"^([A-Z0-9_]+)(?:: Final)? = (?:int.from_bytes.)?(b\"[^\"]+\"|\d+$)", re.M
+    )
+    for directory, _, files in os.walk(package, followlinks=True):
+        for path in (Path(directory, name) for name in files if name.endswith(".py")):
+            for name, value in constant.findall(path.read_text("utf-8")):
+                if value.startswith('b"QL'):
+                    found[f"magic {value}"] += 1
+                elif "FORMAT" in name or name.strip("_") == "VERSION":
+                    found[f"{name} {value}"] += 1
+    return found
+
+
+def test_a_feature_level_guards_every_new_format():
+    of_0_4, of_0_5 = (
+        versions_in(source_of(each) / "quorumlog") for each in (RELEASE_0_4, RELEASE_0_5)
+    )
+    # The search finds the commit file and the backups that release 0.5 has added without a level.
+    assert {'magic b"QLK"', "FORMAT 3"} <= set(of_0_5 - of_0_4)
+    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_5)
+    new_names = set(stored_formats.names()) - names_of(RELEASE_0_5)
+    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_5) == NEEDS_LEVEL_0_6
+    assert not NEEDS_LEVEL_0_6 or NEWEST >= (0, 6)
 
 
 def random_command(rng, state):

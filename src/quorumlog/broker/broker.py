@@ -966,7 +966,8 @@ class Broker:
         is_uploaded = offset < min(led.replica.log.start_offset, end)
         appended_by_ms = await timestamp_of(led.replica, offset) if is_uploaded else None
         may_have_holes = not is_full(led.replica, range(first, end))
-        return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes)
+        lost = tuple(led.machine.client_state.lost_offsets)
+        return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes, lost)
 
     async def start_of_last(
         self, topic: str, partition: int, count: int, end: int, topic_id: TopicId = ANY_TOPIC

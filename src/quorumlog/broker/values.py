@@ -131,6 +131,8 @@ class OffsetInfo:
     """If the record at ``offset`` is in the bucket: the time of its append, or a later one."""
     may_have_holes: bool = False
     """Whether the partition may have fewer records than offsets."""
+    lost: tuple[range, ...] = ()
+    """The offsets that recoveries and repairs have given up."""
 
 
 @dataclass(frozen=True, slots=True)

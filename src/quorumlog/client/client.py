@@ -919,6 +919,15 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         """Return the first offset and the end of each partition, as their leaders know them."""
         return await self._fetch_calls.offsets(topic)
 
+    async def lost_offsets(self, topic: str, partition: int) -> list[range]:
+        """Return the offsets that recoveries and repairs have given up at the partition's end.
+
+        Consumers pass them as they pass compacted records. A program that has processed a record
+        in one of these ranges has seen history that the partition no longer has. Nodes before
+        release 0.6 neither record nor report any.
+        """
+        return await self._fetch_calls.lost_offsets(topic, partition)
+
     # ------------------------------------------------------------------------------ client state
 
     async def fence(

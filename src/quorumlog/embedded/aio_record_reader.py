@@ -61,6 +61,11 @@ class AsyncRecordReader:
         self._chunks.wanted = wanted
         self._limit = partial(Offset, self.end_offset)
 
+    @property
+    def losses(self) -> Sequence[range]:
+        """Only partitions record their losses."""
+        return ()
+
     def _end_at(self, offset: int) -> None:
         self._chunks.end_offset = Offset(min(offset, self.end_offset))
         self._limit = partial(Offset, self.end_offset)

@@ -39,6 +39,7 @@ from quorumlog.eventsourcing.event_records import (
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventsourcing.streams import Streams
 from quorumlog.eventsourcing.subscription import Follower
+from quorumlog.eventstore.lost_history import last_positions
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.eventstore.translation import is_event
 from quorumlog.runtime.logger import get_logger
@@ -167,14 +168,14 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
 
     def max_notification_id(self) -> int | None:
         with LIBRARY_ERRORS:
-            end, size = self._log._open_reader("latest").end_offset, 1
-            while end > 0:
-                # Tracking records may follow the newest event.
-                begin = max(end - size, 0)
-                found = [*self._notifications(begin, end, ())]
+            reader = self._log._open_reader("latest")
+            end, size = reader.end_offset, 1
+            # Tracking records may follow the newest event.
+            while searched := last_positions(0, end, size, reader.losses):
+                found = [*self._notifications(searched.start, searched.stop, ())]
                 if found:
                     return found[-1].id
-                end, size = begin, min(2 * size, _MAX_SEARCHED)
+                end, size = searched.start, min(2 * size, _MAX_SEARCHED)
         return None
 
     def subscribe(

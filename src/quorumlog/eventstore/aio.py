@@ -357,7 +357,7 @@ class AsyncEventStore:
         """
         count = 0
         whole = await self._log._open_reader("earliest")
-        for start, end in ranges_from_end(whole.offset, whole.end_offset):
+        for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
             used = set(await self._used_keys(start, end))
             count += await to_thread(self._subjects.forget_lost, used)
         return count
@@ -441,8 +441,8 @@ class AsyncEventStore:
         whole = await self._log._open_reader("earliest")
         if isinstance(start, datetime):
             end = await self._log.offset_for_time(time_bound(start, reverse=True))
-            return Window(whole.offset, min(end, whole.end_offset))
-        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset))
+            return Window(whole.offset, min(end, whole.end_offset), whole.losses)
+        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset), whole.losses)
 
     async def _pages_backward(
         self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
@@ -500,7 +500,7 @@ class AsyncEventStore:
             return
         with subjects.checking():
             whole = await self._log._open_reader("earliest")
-            for start, end in ranges_from_end(whole.offset, whole.end_offset):
+            for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
                 await to_thread(subjects.check, await self._used_keys(start, end))
                 if subjects.is_checked:
                     break

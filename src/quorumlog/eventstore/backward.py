@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, Unavailable
+from quorumlog.eventstore.lost_history import last_positions
 from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.scalars import whole
 from quorumlog.types import VersionedRecord
@@ -48,15 +49,23 @@ class Window:
         first: the oldest position of the log. The caller raises it when retention has moved it.
     """
 
-    def __init__(self, first: int, end: int) -> None:
+    def __init__(self, first: int, end: int, losses: Sequence[range] = ()) -> None:
         self.first = first
-        self.end = end
+        self._unread_end = end
+        self._losses = losses
         self._positions = _FIRST_POSITIONS
         self.clear()
 
     @property
     def start(self) -> int:
-        return max(self.first, self.end - self._positions)
+        return self._range().start
+
+    @property
+    def end(self) -> int:
+        return self._range().stop
+
+    def _range(self) -> range:
+        return last_positions(self.first, self._unread_end, self._positions, self._losses)
 
     @property
     def is_full(self) -> bool:
@@ -89,7 +98,7 @@ class Window:
         pages = []
         if reached >= self.end:
             pages = self._pages[::-1]
-            self.end = self.start
+            self._unread_end = self.start
         elif not self.is_full:
             raise Unavailable(f"the log ends at position {reached}, but it had {self.end} before")
         growth = min(_MAX_GROWTH, _WINDOW_BYTES / max(self._size_bytes, 1))

@@ -34,12 +34,15 @@ class RecordReader(Protocol):
     Attributes:
         offset: all records before it were read, or are not to be read.
         end_offset: the end of the log when the reader was opened.
+        losses: the offsets that recoveries and repairs have given up (``lost_history.py``).
     """
 
     @property
     def offset(self) -> int: ...
     @property
     def end_offset(self) -> int: ...
+    @property
+    def losses(self) -> Sequence[range]: ...
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects, without
@@ -63,6 +66,7 @@ class RecordReader(Protocol):
 
         Raises:
             TimedOut: there were no such records for ``timeout_s``. The next call continues.
+            HistoryLost: records that the reader has passed are lost.
         """
         ...
 
@@ -123,7 +127,7 @@ class EventLog(Protocol):
     def offset_for_time(self, timestamp_ms: int) -> Offset: ...
 
     def _open_reader(self, start: Start, key: bytes | None = None) -> RecordReader:
-        """With ``key``, the reader reads only its records."""
+        """With ``key``, the reader reads only its records. Raises HistoryLost."""
         ...
 
     def close(self) -> None: ...
@@ -136,6 +140,8 @@ class AsyncRecordReader(Protocol):
     def offset(self) -> int: ...
     @property
     def end_offset(self) -> int: ...
+    @property
+    def losses(self) -> Sequence[range]: ...
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None: ...
 

@@ -410,7 +410,7 @@ class EventStore:
         """
         count = 0
         whole = self._log._open_reader("earliest")
-        for start, end in ranges_from_end(whole.offset, whole.end_offset):
+        for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
             used = set(self._used_keys(start, end))
             count += self._subjects.forget_lost(used)
         return count
@@ -446,8 +446,8 @@ class EventStore:
         whole = self._log._open_reader("earliest")
         if isinstance(start, datetime):
             end = self._log.offset_for_time(time_bound(start, reverse=True))
-            return Window(whole.offset, min(end, whole.end_offset))
-        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset))
+            return Window(whole.offset, min(end, whole.end_offset), whole.losses)
+        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset), whole.losses)
 
     def _pages_backward(
         self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
@@ -505,7 +505,7 @@ class EventStore:
             return
         with subjects.checking():
             whole = self._log._open_reader("earliest")
-            for start, end in ranges_from_end(whole.offset, whole.end_offset):
+            for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
                 subjects.check(self._used_keys(start, end))
                 if subjects.is_checked:
                     break

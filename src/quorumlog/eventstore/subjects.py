@@ -63,12 +63,14 @@ def used_keys(records: Iterable[VersionedRecord]) -> list[UsedKey]:
     ]
 
 
-def ranges_from_end(start: int, end: int) -> Iterator[tuple[int, int]]:
-    """Growing ranges of positions that cover ``[start, end)``, the newest first."""
+def ranges_from_end(start: int, end: int, losses: Sequence[range]) -> Iterator[tuple[int, int]]:
+    """Growing ranges of positions that cover ``[start, end)`` except ``losses``, newest first."""
+    from quorumlog.eventstore.lost_history import last_positions
+
     size = _FIRST_RANGE
-    while end > start:
-        yield max(start, end - size), end
-        end, size = end - size, min(4 * size, _MAX_RANGE)
+    while positions := last_positions(start, end, size, losses):
+        yield positions.start, positions.stop
+        end, size = positions.start, min(4 * size, _MAX_RANGE)
 
 
 class Subjects:

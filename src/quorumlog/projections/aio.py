@@ -101,9 +101,9 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
             while (session := await self._call(thread, projection_loop.open)) is not None:
-                await self._check_origin(session)
-                projection_loop.start(session)
-                with suppress(Reopen):
+                with projection_loop.reading(), suppress(Reopen):
+                    await self._check_origin(session)
+                    projection_loop.start(session)
                     await self._apply_events(thread, session, follow)
                     return
         except asyncio.CancelledError:
@@ -142,6 +142,10 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                 return
             event = None
         else:
+            if event is None or event.position > position:
+                # This raises HistoryLost if the event is lost, and not just compacted.
+                with suppress(OffsetOutOfRange):
+                    await anext(self._store.read_all(session.position), None)
             if event is None and position < await self._end():
                 # Compaction has removed it, and all later ones.
                 return

@@ -21,6 +21,8 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
+    ForeignReadModel,
+    HistoryLost,
     InvariantViolation,
     ProjectionError,
     ProjectionFailed,
@@ -418,6 +420,14 @@ class ProjectionLoop:
             self._succeeded(session)
             self._log("info", "projection_took_over", position=session.position)
         return ahead
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Raise ForeignReadModel if the store reports that applied events are lost."""
+        try:
+            yield
+        except HistoryLost as error:
+            raise ForeignReadModel(self._projection.name, error.start) from error
 
     def needs_end(self) -> bool:
         """Whether to call :meth:`set_end`, for ``progress``."""

@@ -127,9 +127,9 @@ class ProjectionRunner(RunnerBase[EventStore]):
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
             while (session := projection_loop.open()) is not None:
-                self._check_origin(session)
-                projection_loop.start(session)
-                with suppress(Reopen):
+                with projection_loop.reading(), suppress(Reopen):
+                    self._check_origin(session)
+                    projection_loop.start(session)
                     self._apply_events(session, follow)
                     return
         except Exception as error:
@@ -151,6 +151,10 @@ class ProjectionRunner(RunnerBase[EventStore]):
                 return
             event = None
         else:
+            if event is None or event.position > position:
+                # This raises HistoryLost if the event is lost, and not just compacted.
+                with suppress(OffsetOutOfRange):
+                    next(self._store.read_all(session.position), None)
             if event is None and position < self._end():
                 # Compaction has removed it, and all later ones.
                 return

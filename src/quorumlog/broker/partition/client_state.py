@@ -34,6 +34,7 @@ MAX_CHECKPOINTS: Final = 1000
 MAX_CHECKPOINT_NAME_BYTES: Final = 200
 
 _DELIVERY: Final = "\0table "
+_LOSS: Final = "\0lost "
 
 _HEAD: Final = struct.Struct("<QI")
 _NAME_LENGTH: Final = struct.Struct("<H")
@@ -60,8 +61,25 @@ class ClientState:
 
     @property
     def checkpoints_of_clients(self) -> dict[str, Offset]:
-        """Without those of :func:`delivery_checkpoint` and :func:`seal_checkpoint`."""
+        """Without the partition's own, whose names are not printable."""
         return {name: each for name, each in self.checkpoints.items() if name.isprintable()}
+
+    @property
+    def lost_offsets(self) -> list[range]:
+        """The offsets that recoveries and repairs have given up, in order. The ranges of an
+        interrupted recovery and of its retry overlap, and are joined."""
+        recorded = sorted(
+            (int(name.removeprefix(_LOSS)), end)
+            for name, end in self.checkpoints.items()
+            if name.startswith(_LOSS)
+        )
+        lost: list[range] = []
+        for start, end in recorded:
+            if lost and start < lost[-1].stop:
+                lost[-1] = range(lost[-1].start, max(lost[-1].stop, end))
+            else:
+                lost.append(range(start, end))
+        return lost
 
     @property
     def is_empty(self) -> bool:
@@ -114,6 +132,12 @@ def delivery_checkpoint(source: int) -> str:
 def delivery_source(checkpoint: str) -> int | None:
     """The inverse of :func:`delivery_checkpoint`. None for other names."""
     return int(checkpoint[len(_DELIVERY) :]) if checkpoint.startswith(_DELIVERY) else None
+
+
+def loss_checkpoint(start: int) -> str:
+    """The checkpoint with the offset at which the partition continues after it has lost its records
+    from ``start`` on. Earlier releases keep it like any other, so it needs no feature level."""
+    return f"{_LOSS}{start}"
 
 
 def seal_checkpoint(cluster_id: str) -> str:

@@ -48,7 +48,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import together
-from quorumlog.types import PAGE_BYTES, Offset
+from quorumlog.types import LOSS_JUMP, PAGE_BYTES, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.reading.aborted import AbortedRanges
@@ -58,9 +58,6 @@ T = TypeVar("T")
 _WAIT_S: Final = 2.5
 """Below the time after which a relay or a client gives a silent node up. The download
 continues."""
-
-_JUMP: Final = 100_000_000
-"""A recovery skips more offsets than this, and so does a repair after the loss of a log's end."""
 
 # The limits of `batches_at`: its duration, its rounds, and the concurrent reads of one round.
 _PAGE_S: Final = 1.0
@@ -108,7 +105,7 @@ def end_of_holes(replica: Replica) -> int:
 
 def is_full(replica: Replica, offsets: range) -> bool:
     """Whether each of ``offsets`` has a record, as far as the state of the partition tells."""
-    return not offsets or (offsets.start >= end_of_holes(replica) and len(offsets) < _JUMP)
+    return not offsets or (offsets.start >= end_of_holes(replica) and len(offsets) < LOSS_JUMP)
 
 
 async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> None:

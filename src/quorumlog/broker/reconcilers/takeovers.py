@@ -11,14 +11,16 @@ from typing import Final
 
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.client_state import loss_checkpoint
+from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import gap_batch
 from quorumlog.log.log import Log
-from quorumlog.protocol.topic_config import UNSET, TopicConfig
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.generations import Generation
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import NodeId, RaftGroupId, Term
+from quorumlog.types import NodeId, Offset, RaftGroupId, Term
 
 _OFFSET_STEP: Final = 1_000_000_000
 """After a loss, a topic continues at a multiple of this offset, which people recognise."""
@@ -31,13 +33,6 @@ def ordered_generation(partition: PartitionInfo) -> Generation | None:
     if len(partition.replicas) > 1:
         return None
     return Generation.beginning_at(partition.config_index)
-
-
-def reuses_offsets(config: TopicConfig) -> bool:
-    """Whether new records get the offsets of lost ones. Before release 0.5,
-    ``retention_records`` counts offsets. After a downgrade, it would delete all surviving records
-    if the offsets were skipped."""
-    return config.retention_records != UNSET and not config.table
 
 
 class Takeovers:
@@ -90,18 +85,27 @@ class Takeovers:
         return True
 
 
-def skip_lost_offsets(config: TopicConfig, steps: int, now_ms: int, log: Log, term: Term) -> None:
+def skip_lost_offsets(
+    config: TopicConfig, steps: int, now_ms: int, log: Log, term: Term, lost_from: int | None = None
+) -> None:
     """Continue above the offsets of all lost records. A consumer that has read some of them would
     otherwise skip as many new ones, and a lock would give out the same tokens again.
 
-    A topic advances by ``steps`` multiples of a billion."""
+    A topic advances by at least ``steps`` multiples of a billion, and records the loss, which
+    begins at ``lost_from`` or else at the end of the log."""
     if config.table:
         from quorumlog.tables.restoring import LostTime, skip_lost_revisions
 
         # The revisions of a table follow the time, so any earlier moment will do.
         skip_lost_revisions(log, term, LostTime(now_ms - 1000, now_ms))
-    elif not reuses_offsets(config):
-        end = (log.end_offset // _OFFSET_STEP + steps) * _OFFSET_STEP
-        while count := min(end - log.end_offset, _OFFSET_STEP):
-            time_ms = log.last_timestamp_ms
-            log.append([gap_batch(log.next_index, 1, log.end_offset, count, term, time_ms)])
+        return
+    # The log may have lost the gaps of earlier recoveries too. Each had fewer steps than the next,
+    # so the product exceeds their sum.
+    end = max(log.end_offset // _OFFSET_STEP + steps, steps * (steps - 1)) * _OFFSET_STEP
+    start = log.end_offset if lost_from is None else lost_from
+    time_ms = log.last_timestamp_ms
+    # Before the gaps, so that no crash leaves one that passes for compaction.
+    loss = client_state_draft(SetCheckpoint(loss_checkpoint(start), Offset(end)))
+    log.append([loss.stamp(log.next_index, term, log.end_offset, time_ms)])
+    while count := min(end - log.end_offset, _OFFSET_STEP):
+        log.append([gap_batch(log.next_index, 1, log.end_offset, count, term, time_ms)])

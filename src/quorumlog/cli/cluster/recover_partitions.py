@@ -121,33 +121,74 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
         "a transaction that wrote to several partitions may lose its part in these. A Kafka "
         "transaction whose commit is lost there also loses its earlier records"
     )
+    yield from _table_consequences(step.topic) if step.is_table else _topic_consequences(step)
+
+
+def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
     if step.reuses_offsets:
         yield (
-            f"{step.topic} has retention_records, so new records get the offsets of lost ones: "
-            "stop its producers until its consumers are restarted, or those may skip new records"
+            f"{step.topic} has retention_records, so release 0.5 gives new records the offsets of "
+            f"lost ones, and consumers skip them: upgrade {step.node} first"
         )
-    elif not step.is_table:
+    else:
         yield "offsets jump ahead by some billions, so that consumers miss no new record"
-    if not step.is_table:
+        if step.has_retention_records:
+            yield (
+                f"remove retention_records from {step.topic} before a downgrade to release 0.4 or "
+                "earlier, which would count the skipped offsets and delete the surviving records"
+            )
+    if step.records_loss:
         yield (
-            "checkpoints, fencing tokens and the versions of keys are rolled back with their "
-            "records"
+            "projections and subscriptions that have read lost events stop with an error, unless "
+            "their client or the leader is older than release 0.6: rebuild their read models"
         )
-    elif step.topic == KAFKA_TRANSACTIONS:
+    else:
+        yield (
+            "projections and subscriptions may not notice that they have read lost events: upgrade "
+            "all nodes to release 0.6 first, or rebuild their read models"
+        )
+    yield (
+        "checkpoints, fencing tokens and the versions of keys are rolled back with their records: "
+        "stop the writers that were fenced, and restart those that remember a version"
+    )
+    yield (
+        "exactly-once groups, append_once and outboxes do not write their lost outputs again: "
+        "resend those"
+    )
+
+
+def _table_consequences(table: str) -> Iterator[str]:
+    if table == KAFKA_TRANSACTIONS:
         yield (
             "Kafka transactions whose commit is lost are aborted where they are still open: "
             "restart the transactional producers"
         )
-    elif step.topic.startswith((GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS)):
+    elif readers := _readers_in(table):
         yield (
-            "committed offsets of consumer groups and queues may be rolled back, so records are "
-            "redelivered"
+            f"the committed offsets of {readers} may be rolled back, so records are redelivered, "
+            "and exactly-once outputs are written twice. To avoid that, stop the consumers first, "
+            "and after the recovery reset the offsets to match the outputs"
         )
-    if step.is_table:
+    else:
         yield (
-            "revisions and lock tokens jump ahead, and leases cannot be renewed. A lock that was "
-            "granted in the lost time is free at once: stop its holder first"
+            f"the records that lost transactions of {table} have appended to topics remain, so "
+            "repeating such a transaction, append_once or outbox batch writes them twice"
         )
+    yield (
+        "revisions and lock tokens jump ahead, watches stop with an error, and leases cannot be "
+        "renewed. A lock that was granted in the lost time is free at once: stop its holder first"
+    )
+
+
+def _readers_in(table: str) -> str:
+    """Whose committed offsets ``table`` holds, for use in a sentence. Empty: it holds none."""
+    if table == SHARED_GROUPS:
+        return "Kafka consumer groups"
+    if table.startswith(GROUP_TABLE):
+        return f"group {table.removeprefix(GROUP_TABLE)}"
+    if table.startswith(QUEUE_TABLE):
+        return f"queue {table.removeprefix(QUEUE_TABLE)}"
+    return ""
 
 
 def _outcome_lines(
@@ -175,6 +216,7 @@ def _document(step: "PartitionRecovery", is_recovered: bool) -> dict[str, Any]:
         "end_offset": step.end_offset,
         "last_write_ms": step.last_write_ms,
         "reuses_offsets": step.reuses_offsets,
+        "consequences": [] if step.obstacle else list(_consequences(step)),
         "obstacle": step.obstacle or None,
         "recovered": is_recovered,
     }

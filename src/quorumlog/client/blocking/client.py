@@ -1210,6 +1210,15 @@ class Client(Coordinator):
         """Return the first offset and the end of each partition, as their leaders know them."""
         return self._background.run(self._client.offsets(topic))
 
+    def lost_offsets(self, topic: str, partition: int) -> list[range]:
+        """Return the offsets that recoveries and repairs have given up at the partition's end.
+
+        Consumers pass them as they pass compacted records. A program that has processed a record
+        in one of these ranges has seen history that the partition no longer has. Nodes before
+        release 0.6 neither record nor report any.
+        """
+        return self._background.run(self._client.lost_offsets(topic, partition))
+
     def fence(self, topic: str, partition: int, token: int, *, topic_id: str | None = None) -> int:
         """Refuse all writes to a partition that have an older fencing token than ``token``.
 

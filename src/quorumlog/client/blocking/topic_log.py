@@ -162,6 +162,10 @@ class SyncTopicReader:
     def end_offset(self) -> int:
         return self._reader.end_offset
 
+    @property
+    def losses(self) -> Sequence[range]:
+        return self._reader.losses
+
     def filter_by(self, wanted: ReadFilter) -> None:
         self._reader.filter_by(wanted)
 

@@ -90,6 +90,10 @@ def fetch_request(
     )
 
 
+def losses_in(listed: pb.ListOffsetsResponse) -> list[range]:
+    return [range(loss.start, loss.end) for loss in listed.losses]
+
+
 class FetchCalls:
     """The single reads of one client. Each goes to the leader of its partition."""
 
@@ -200,6 +204,12 @@ class FetchCalls:
         return await self._leader_calls.in_one_topic(
             topic, ANY_TOPIC, self._request_timeout_s, work
         )
+
+    async def lost_offsets(
+        self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC
+    ) -> list[range]:
+        """Implement ``AsyncClient.lost_offsets``."""
+        return losses_in(await self.list_offsets(topic, partition, "latest", topic_id))
 
     async def list_offsets(
         self, topic: str, partition: int, start: Start, topic_id: TopicId, records_before: int = 0

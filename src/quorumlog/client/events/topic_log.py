@@ -18,8 +18,9 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog.client.arguments import names_offset
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.consuming.fetch_calls import FetchedPages, fetch_request
+from quorumlog.client.consuming.fetch_calls import FetchedPages, fetch_request, losses_in
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
@@ -43,6 +44,7 @@ from quorumlog.quoting import command_line
 from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.scalars import MAX_TIME_MS
 from quorumlog.types import (
+    LOSS_JUMP,
     Appended,
     Conditions,
     ExpectedVersions,
@@ -223,6 +225,7 @@ class AsyncTopicLog:
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed."""
         from quorumlog.client.consuming.follower_reads import FollowerReads
+        from quorumlog.eventstore.lost_history import check_position, past_loss
 
         topic_id = await self._open()
         client = self._client
@@ -233,13 +236,26 @@ class AsyncTopicLog:
         found = await turns.run(
             partial(calls.list_offsets, topic, EVENT_PARTITION, start, parsed_id)
         )
+        losses = losses_in(found)
+        if names_offset(start):
+            check_position(found.offset, losses)
+        offset = past_loss(found.offset, losses)
         end_offset = found.high_watermark
         fetch_pages: _FetchPages = partial(calls.pages, topic_id=parsed_id)
         if allow_follower:
             fetch_pages = FollowerReads(client._reader_services, calls, parsed_id, end_offset).pages
         join = partial(client._feeds.join, topic, parsed_id, allow_follower)
         return TopicReader(
-            client, topic, topic_id, key, found.offset, end_offset, fetch_pages, join, self._closed
+            client,
+            topic,
+            topic_id,
+            key,
+            offset,
+            end_offset,
+            losses,
+            fetch_pages,
+            join,
+            self._closed,
         )
 
     async def close(self) -> None:
@@ -342,11 +358,13 @@ class TopicReader:
         key: bytes | None,
         start: int,
         end_offset: int,
+        losses: Sequence[range],
         fetch_pages: _FetchPages,
         join: "Callable[[Collection[Selector]], Slot]",
         closed: asyncio.Event,
     ) -> None:
         self.end_offset = end_offset
+        self.losses = losses
         self._place = _Place(start)
         self._client = client
         self._topic = topic
@@ -492,9 +510,12 @@ class TopicReader:
                 continue
             if slot.start is not None:
                 records, offset = slot.read(place.offset)
-                place = _Place(offset)
+                has_advanced = offset > place.offset
+                records, place = await self._surviving(records, _Place(offset), place)
                 if records:
                     return records, place
+                if has_advanced:
+                    continue  # the check may have waited, and so have missed a wakeup
             is_late = now_s() >= deadline_s
             if slot.end is not None or (is_late and feed.answered >= question):
                 return (), place
@@ -507,14 +528,41 @@ class TopicReader:
             if slot.error is not None and not slot.unread:
                 raise slot.error
 
-    def _page(
+    async def _page(
         self, place: _Place, max_wait_s: float
-    ) -> Awaitable[tuple[Sequence[VersionedRecord], _Place]]:
+    ) -> tuple[Sequence[VersionedRecord], _Place]:
         """Read one page at ``place``. A call that the node answers at once waits for its *turn*:
         ``_turns`` limits the number of such calls that the topic's readers make at one time."""
         if self._key is not None and place.offset < self.end_offset:
-            return self._turns.run(partial(self._read_key, self._key, place))
-        return self._fetch(place.offset, max_wait_s)
+            records, reached = await self._turns.run(partial(self._read_key, self._key, place))
+        else:
+            records, reached = await self._fetch(place.offset, max_wait_s)
+        return await self._surviving(records, reached, place)
+
+    async def _surviving(
+        self, records: Sequence[VersionedRecord], reached: _Place, before: _Place
+    ) -> tuple[Sequence[VersionedRecord], _Place]:
+        """Check a step from ``before`` to ``reached``. In a response, a loss looks like compaction,
+        so the leader is asked about each step that is long enough for one.
+
+        Raises:
+            HistoryLost: the reader's position is in a loss.
+        """
+        is_jump = reached.offset - before.offset >= LOSS_JUMP
+        if not is_jump and not self.losses:
+            return records, reached
+        from quorumlog.eventstore.lost_history import check_position, past_loss
+
+        if is_jump:
+            calls, topic_id = self._client._fetch_calls, parse_topic_id(self._topic_id)
+            self.losses = await self._turns.run(
+                partial(calls.lost_offsets, self._topic, EVENT_PARTITION, topic_id)
+            )
+            check_position(self.offset, self.losses)
+            # A slot may have collected records before they were lost.
+            for loss in self.losses:
+                records = [record for record in records if record.offset not in loss]
+        return records, reached._replace(offset=past_loss(reached.offset, self.losses))
 
     async def _read_key(
         self, key: bytes, place: _Place

@@ -72,12 +72,11 @@ def append_pieces(log: Log, pieces: Sequence[Piece]) -> None:
 
 
 def skip_lost_numbers(
-    log: Log, topic: Topic, partition: PartitionInfo, term: Term, now_ms: int
+    log: Log, topic: Topic, partition: PartitionInfo, lost_from: int | None, term: Term, now_ms: int
 ) -> None:
-    """Append the last gaps, in ``term``."""
-    generation = Generation.beginning_at(partition.config_index)
-    steps = _STEPS + (0 if generation is None else generation.number)
-    skip_lost_offsets(topic.config, steps, now_ms, log, term)
+    """Append the last gaps, in ``term``. ``lost_from`` is the offset after the last record."""
+    steps = _STEPS + Generation.containing(partition.config_index).number
+    skip_lost_offsets(topic.config, steps, now_ms, log, term, lost_from)
     # The metadata ignores a change of the members whose index is not above that of the last one.
     while (count := min(partition.config_index - log.last_index, MAX_GAP)) > 0:
         time_ms = log.last_timestamp_ms

@@ -24,7 +24,6 @@ from datetime import UTC, datetime
 from typing import Final
 
 from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.reconcilers.takeovers import reuses_offsets
 from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
@@ -57,6 +56,7 @@ from quorumlog.node.repair.stopped_node import StoppedNode
 from quorumlog.node.repair.stored_members import newest_state, stored_members
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
+from quorumlog.protocol.topic_config import UNSET
 from quorumlog.quoting import shell_words
 from quorumlog.replication.catch_up import resync
 from quorumlog.replication.catch_up.replica_removal import removed_at
@@ -249,8 +249,10 @@ class ReplicaRepair:
             lost = lost_end.lost_offsets(end, self._known_after(end))
             afterwards = "New records get much higher offsets, so that none is used twice"
             found = self._node.partition_of(self._group)
-            if found is None or reuses_offsets(found[0].config):
+            if found is None:
                 afterwards = "New records may get them again: reset the consumers that were further"
+            elif found[0].config.retention_records != UNSET:
+                afterwards += ". Remove retention_records before a downgrade to 0.4 or earlier"
         sentence = (
             f"give up the end of the log, whose length is unknown: {describe_loss(lost)} are "
             f"lost. {afterwards}"
@@ -431,7 +433,7 @@ class ReplicaRepair:
                 kept = Point(log.next_index, log.end_offset, log.last_term, log.last_timestamp_ms)
                 lost_end.append_pieces(log, self._known_after(kept))
                 if found := self._node.partition_of(self._group):
-                    lost_end.skip_lost_numbers(log, *found, term, now_ms)
+                    lost_end.skip_lost_numbers(log, *found, end.lost[-1].start, term, now_ms)
             if has_old_members:
                 alone = Draft.of(Members((self._node.identity.node_id,)).encode(), kind=Kind.CONFIG)
                 time_ms = max(now_ms, log.last_timestamp_ms)

@@ -500,7 +500,7 @@ class ListOffsetsRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ..., records_before: _Optional[int] = ..., count_from: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListOffsetsResponse(_message.Message):
-    __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms", "more", "is_counted", "may_have_holes", "unread")
+    __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms", "more", "is_counted", "may_have_holes", "unread", "losses")
     class Unread(_message.Message):
         __slots__ = ("records", "first_offset")
         RECORDS_FIELD_NUMBER: _ClassVar[int]
@@ -522,6 +522,13 @@ class ListOffsetsResponse(_message.Message):
         key: int
         value: ListOffsetsResponse.Unread
         def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[ListOffsetsResponse.Unread, _Mapping]] = ...) -> None: ...
+    class Loss(_message.Message):
+        __slots__ = ("start", "end")
+        START_FIELD_NUMBER: _ClassVar[int]
+        END_FIELD_NUMBER: _ClassVar[int]
+        start: int
+        end: int
+        def __init__(self, start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LOG_START_OFFSET_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATERMARK_FIELD_NUMBER: _ClassVar[int]
@@ -530,6 +537,7 @@ class ListOffsetsResponse(_message.Message):
     IS_COUNTED_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_HOLES_FIELD_NUMBER: _ClassVar[int]
     UNREAD_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     offset: int
     log_start_offset: int
     high_watermark: int
@@ -538,7 +546,8 @@ class ListOffsetsResponse(_message.Message):
     is_counted: bool
     may_have_holes: bool
     unread: _containers.MessageMap[int, ListOffsetsResponse.Unread]
-    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., appended_by_ms: _Optional[int] = ..., more: _Optional[_Mapping[int, ListOffsetsResponse]] = ..., is_counted: bool = ..., may_have_holes: bool = ..., unread: _Optional[_Mapping[int, ListOffsetsResponse.Unread]] = ...) -> None: ...
+    losses: _containers.RepeatedCompositeFieldContainer[ListOffsetsResponse.Loss]
+    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., appended_by_ms: _Optional[int] = ..., more: _Optional[_Mapping[int, ListOffsetsResponse]] = ..., is_counted: bool = ..., may_have_holes: bool = ..., unread: _Optional[_Mapping[int, ListOffsetsResponse.Unread]] = ..., losses: _Optional[_Iterable[_Union[ListOffsetsResponse.Loss, _Mapping]]] = ...) -> None: ...
 
 class InitProducerRequest(_message.Message):
     __slots__ = ()
@@ -1335,7 +1344,7 @@ class RecoverPartitionsResponse(_message.Message):
     def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
 
 class PartitionRecovery(_message.Message):
-    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets")
+    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "has_retention_records")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     IS_TABLE_FIELD_NUMBER: _ClassVar[int]
@@ -1346,6 +1355,8 @@ class PartitionRecovery(_message.Message):
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
     LAST_WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     REUSES_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_LOSS_FIELD_NUMBER: _ClassVar[int]
+    HAS_RETENTION_RECORDS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     is_table: bool
@@ -1356,7 +1367,9 @@ class PartitionRecovery(_message.Message):
     end_offset: int
     last_write_ms: int
     reuses_offsets: bool
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ...) -> None: ...
+    records_loss: bool
+    has_retention_records: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., has_retention_records: bool = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "undo", "replicas")

@@ -1,0 +1,271 @@
+"""Whatever remembers an offset, a version or a revision, after a recovery that has lost it.
+
+These are the rows of the table in docs/design/failures.md. ``test_partition_recovery.py`` has those
+of producers, lags and the bucket, and ``tests/node/repair/test_lost_events.py`` those with threads.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+
+from quorumlog import (
+    AsyncClient,
+    ComparisonFailed,
+    HistoryLost,
+    RevisionCompacted,
+    StaleFencingToken,
+    WrongExpectedVersion,
+)
+from quorumlog.client.events import topic_log
+from quorumlog.eventstore import Event, NewEvent
+from quorumlog.protocol.names import GROUP_TABLE
+from sim.restore.over_the_network import SimBucket
+from support.cluster_backups import Site
+from support.lost_majority import FIRST, LostMajority
+from support.moving_cluster import RECORDS, TOPIC
+
+pytestmark = pytest.mark.long
+
+DOOMED = ["n4", "n5", "n1"]
+SAFE = ["n2"]
+NEW = [b"new %d" % number for number in range(5)]
+
+
+def run(scenario) -> None:
+    async def with_client(cluster: LostMajority) -> None:
+        await cluster.start(*DOOMED)
+        await cluster.hand_metadata_to(cluster["n2"])
+        async with cluster.client("n2") as client:
+            await scenario(cluster, client)
+
+    LostMajority().run(with_client)
+
+
+@asynccontextmanager
+async def losing(cluster: LostMajority) -> AsyncIterator[None]:
+    """The partitions on ``DOOMED`` lose what the block writes, and are recovered."""
+    await asyncio.sleep(0.5)
+    cluster.cut(["n1"], ["n4", "n5"])
+    await asyncio.sleep(2.0)
+    yield
+    await cluster.lose("n4", "n5")
+    cluster.network.heal()
+    await cluster.recover()
+
+
+async def place(cluster: LostMajority, client: AsyncClient, topic: str, nodes: list[str]) -> None:
+    await client.assign_replicas(topic, 0, nodes)
+    await cluster.until(lambda: set(cluster.metadata.partition(topic, 0).replicas) == set(nodes))
+
+
+async def doomed_store(client: AsyncClient):
+    await client.create_topic("shop", config={"key_index": True}, assignments=[DOOMED])
+    store = client.event_store("shop")
+    await store.append("a", NewEvent(1, "paid"))
+    return store
+
+
+async def next_data(subscription):
+    while not isinstance(item := await anext(subscription), Event):
+        pass
+    return item.data
+
+
+async def consume(client: AsyncClient, **options) -> list[bytes]:
+    async with client.consumer(TOPIC, follow=False, **options) as consumer:
+        values = [record.value async for record in consumer]
+        await consumer.commit()
+    return values
+
+
+def test_groups_checkpoints_and_queues_miss_no_new_record():
+    async def scenario(cluster, client):
+        async def work(count):
+            values = []
+            async with client.queue(TOPIC, group="q") as queue:
+                for _ in range(count):
+                    job = await queue.get(10)
+                    values.append(job.value)
+                    await job.accept()
+            return values
+
+        async def check_all_get(values):
+            assert await consume(client, group="g") == values
+            assert await consume(client, checkpoint="c") == values
+            assert await work(len(values)) == values
+
+        await client.alter_topic(TOPIC, retention_records=1000, force=True)
+        await check_all_get(FIRST)
+        for topic in cluster.metadata.topics():
+            if topic.name != TOPIC:
+                await place(cluster, client, topic.name, SAFE)
+        async with losing(cluster):
+            await cluster.produce(b"lost")
+            await check_all_get([b"lost"])
+        await cluster.produce(*NEW)
+        assert (await client.group("g").describe()).lag == len(NEW)
+        await check_all_get(NEW)
+
+    run(scenario)
+
+
+def test_the_loss_is_known_after_a_restore_a_trim_and_a_move():
+    async def scenario(cluster, client):
+        assert await client.lost_offsets(TOPIC, 0) == []
+        async with losing(cluster):
+            await cluster.produce(b"lost")
+        await cluster.produce(b"new")
+        end = await client.offset(TOPIC, 0, "latest")
+        lost = [range(RECORDS, end - 1)]
+        assert await client.lost_offsets(TOPIC, 0) == lost
+        assert await client.checkpoints(TOPIC) == {}
+        await cluster.until_regrown()
+        site = Site(cluster, client, SimBucket(Random(0)))
+        await site.back_up()
+        await site.restore_topic(TOPIC, "copy")
+        assert await client.lost_offsets("copy", 0) == lost
+        await place(cluster, client, TOPIC, ["n1"])
+        await client.delete_before(TOPIC, 0, end)
+        await place(cluster, client, TOPIC, SAFE)
+        assert await client.lost_offsets(TOPIC, 0) == lost
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("options", [{}, {"stream": "a"}, {"types": ["paid"]}], ids=str)
+def test_only_a_subscription_that_has_read_lost_events_stops(options):
+    async def scenario(cluster, client):
+        store = await doomed_store(client)
+        ahead, behind = store.subscribe(**options), store.subscribe(**options)
+        for subscription in ahead, behind:
+            assert await next_data(subscription) == 1
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(next_data(subscription), 0.2)
+        async with losing(cluster):
+            await store.append("a", NewEvent(100, "paid"))
+            assert await next_data(ahead) == 100
+        await store.append("a", NewEvent(2, "paid"))
+        await asyncio.sleep(2.0)
+        restarted = store.subscribe(ahead.position, **options)
+        for stale in ahead, ahead, restarted, store.read_all(ahead.position):
+            with pytest.raises(HistoryLost) as raised:
+                await next_data(stale)
+            assert (raised.value.position, raised.value.start) == (2, 1)
+        assert await next_data(behind) == 2
+        assert await next_data(store.subscribe(raised.value.end, **options)) == 2
+
+    run(scenario)
+
+
+def test_an_event_that_arrives_while_a_subscription_asks_about_the_gap_is_returned(monkeypatch):
+    async def scenario(cluster, client):
+        async def append_and_ask(*arguments):
+            await store.append("a", NewEvent(2, "paid"))
+            await asyncio.sleep(0.5)
+            return await ask(*arguments)
+
+        store, ask = await doomed_store(client), client._fetch_calls.lost_offsets
+        monkeypatch.setattr(client._fetch_calls, "lost_offsets", append_and_ask)
+        subscription = store.subscribe("latest", stream="a")
+        async with losing(cluster):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(next_data(subscription), 1.0)
+        await asyncio.sleep(2.0)
+        assert await asyncio.wait_for(next_data(subscription), 5.0) == 2
+
+    run(scenario)
+
+
+def test_a_reader_whose_fetches_end_within_the_gap_passes_it(monkeypatch):
+    monkeypatch.setattr(topic_log, "_FIRST_FETCH_BYTES", 1)
+    monkeypatch.setattr(topic_log, "DEFAULT_FETCH_BYTES", 700)
+
+    async def scenario(cluster, client):
+        store = await doomed_store(client)
+        await store.append("a", NewEvent(2, "paid"))
+        async with losing(cluster):
+            await store.append("a", NewEvent(100, "paid"))
+        await store.append("a", NewEvent(3, "paid"))
+        assert [event.data async for event in store.read_all()] == [1, 2, 3]
+        assert [event.data async for event in store.read_all(reverse=True)] == [3, 2, 1]
+
+    run(scenario)
+
+
+def test_versions_are_rolled_back_and_cached_aggregates_notice():
+    def add(total, event):
+        return total + event.data
+
+    async def scenario(cluster, client):
+        store = await doomed_store(client)
+        writer, reader = (client.event_store("shop").aggregates(int, add) for _ in range(2))
+        async with losing(cluster):
+            lost = await writer.execute("a", lambda _: NewEvent(100, "paid"))
+            assert (await reader.load("a")).state == 101
+        with pytest.raises(WrongExpectedVersion):
+            await store.append("a", NewEvent(2, "paid"), expected=lost.version)
+        await store.append("a", NewEvent(2, "paid"))
+        loaded = await reader.load("a")
+        assert (loaded.state, loaded.version) == (3, lost.version)
+        assert (await writer.execute("a", lambda total: NewEvent(total, "paid"))).state == 6
+
+    run(scenario)
+
+
+def test_a_lost_fence_holds_again_once_its_holder_has_repeated_it():
+    async def scenario(cluster, client):
+        async with losing(cluster):
+            await client.fence(TOPIC, 0, 2)
+        assert await client.fence(TOPIC, 0, 1) == 1
+        await client.fence(TOPIC, 0, 2)
+        with pytest.raises(StaleFencingToken):
+            await client.fence(TOPIC, 0, 1)
+
+    run(scenario)
+
+
+def test_a_lost_revision_stops_a_watch_and_fails_a_comparison():
+    async def scenario(cluster, client):
+        await client.create_topic("settings", config={"table": True}, assignments=[DOOMED])
+        table = client.table("settings")
+        await table.put("key", b"kept")
+        async with table.watch() as watch:
+            async with losing(cluster):
+                revision = await table.put("key", b"lost")
+                assert (await anext(watch)).value == b"lost"
+            await table.put("key", b"new")
+            with pytest.raises(RevisionCompacted, match=r"a recovery.*list the keys again"):
+                await anext(watch)
+        with pytest.raises(ComparisonFailed):
+            await table.put("key", b"stale", if_revision=revision)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_group_that_has_lost_commits_repeats_its_outputs_unless_it_is_reset(is_reset):
+    async def scenario(cluster, client):
+        async def copy():
+            async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+                while records := await consumer.getmany(timeout_s=2.0):
+                    async with consumer.transaction() as transaction:
+                        for record in records:
+                            transaction.append("out", record.value)
+
+        for topic in "in", "out":
+            await client.create_topic(topic, assignments=[SAFE])
+        await copy()
+        await place(cluster, client, f"{GROUP_TABLE}g", DOOMED)
+        async with losing(cluster):
+            await cluster.produce(b"first", topic="in")
+            await copy()
+        if is_reset:
+            await client.group("g").reset("in", len(await cluster.values("out")))
+        await cluster.produce(b"second", topic="in")
+        await copy()
+        assert await cluster.values("out") == [b"first"] * (1 if is_reset else 2) + [b"second"]
+
+    run(scenario)

@@ -1,0 +1,154 @@
+"""The programs of an event store whose newest events a repair has given up, as a recovery does."""
+
+import asyncio
+import os
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import quorumlog
+from cli.runner import invoke
+from examples.local_cluster import free_address
+from quorumlog.eventstore import NewEvent
+from quorumlog.net.channels import open_channel
+from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionRunner
+from quorumlog.protocol._pb import plain_pb2
+from support.http_calls import Api
+from support.kafka_readers import read_to_end
+from upgrade.release import RELEASE_0_4, RELEASE_0_5, environment_of
+
+pytestmark = pytest.mark.long
+
+
+def connect(path: Path) -> quorumlog.Client:
+    return quorumlog.connect(path / "data", exclusive=True)
+
+
+def lose_all(path: Path) -> None:
+    for segment in (path / "data/groups/1").glob("*.log"):
+        segment.unlink()
+    assert invoke(None, "log", "repair", str(path / "data"), "--yes").code == 0
+
+
+def payments(version: int = 1) -> Projection:
+    projection = Projection("payments", version=version)
+    table = projection.table("paid", "amount INTEGER")
+
+    @projection.on("paid")
+    def insert(event, database):
+        database.execute(f"INSERT INTO {table} VALUES (?)", [event.data])
+
+    return projection
+
+
+@pytest.fixture
+def views(request, tmp_path):
+    """A read model with lost events, by default one."""
+    with connect(tmp_path) as client:
+        store = client.event_store("shop")
+        store.append("a", *[NewEvent(100, "paid") for _ in range(getattr(request, "param", 1))])
+        ProjectionRunner(payments(), store, tmp_path / "views.db").catch_up()
+    lose_all(tmp_path)
+    return tmp_path / "views.db"
+
+
+@pytest.mark.parametrize("views", [1, 3], indirect=True)
+def test_a_projection_stops_until_its_version_is_increased(tmp_path, views):
+    with connect(tmp_path) as client:
+        store = client.event_store("shop")
+        for _ in range(2):
+            with pytest.raises(quorumlog.ForeignReadModel, match="increase the version"):
+                ProjectionRunner(payments(), store, views).start()
+            store.append("a", NewEvent(1, "paid"))
+        for _ in range(2):
+            ProjectionRunner(payments(2), store, views).catch_up()
+    with closing(sqlite3.connect(views)) as database:
+        assert database.execute("SELECT sum(amount) FROM paid").fetchone() == (2,)
+
+
+async def test_a_projection_for_asyncio_stops(tmp_path, views):
+    async with quorumlog.connect_async(tmp_path / "data", exclusive=True) as client:
+        with pytest.raises(quorumlog.ForeignReadModel):
+            await AsyncProjectionRunner(payments(), client.event_store("shop"), views).start()
+
+
+async def test_a_running_projection_stops(tmp_path):
+    listen = free_address()
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=listen, gossip=free_address()
+    )
+    async with quorumlog.AsyncClient(listen) as client:
+        store = client.event_store("shop")
+        runner = AsyncProjectionRunner(payments(), store, tmp_path / "views.db")
+        async with quorumlog.Node(config):
+            await runner.start()
+            await runner.wait_for(await store.append("a", NewEvent(100, "paid")))
+        await asyncio.to_thread(lose_all, tmp_path)
+        async with quorumlog.Node(config):
+            with pytest.raises(quorumlog.ForeignReadModel):
+                await runner.wait_for(await store.append("a", NewEvent(1, "paid")))
+        await runner.stop()
+
+
+def test_the_searches_for_subject_keys_skip_the_lost_positions(tmp_path, views):
+    with (
+        connect(tmp_path) as client,
+        client.event_store("shop", subject_keys=tmp_path / "keys.db") as store,
+    ):
+        store.append("a", NewEvent(1, "paid", subject="ann"))
+        assert store.forget_lost_keys() == 0
+
+
+def test_a_follower_of_the_eventsourcing_library_stops(tmp_path, views):
+    persistence = pytest.importorskip("eventsourcing.persistence")
+    from quorumlog.eventsourcing.recorders import QuorumlogApplicationRecorder
+
+    with connect(tmp_path) as client:
+        recorder = QuorumlogApplicationRecorder(client.event_store("shop")._log)
+        assert recorder.max_notification_id() is None
+        with pytest.raises(persistence.OperationalError, match="has given up"):
+            recorder.select_notifications(1, 10, inclusive_of_start=False)
+        with pytest.raises(persistence.OperationalError, match="has given up"):
+            recorder.subscribe(gt=1)
+
+
+async def test_a_lost_offset_continues_with_the_new_records_at_every_port(tmp_path, views):
+    listen, gossip, http, kafka = (free_address() for _ in range(4))
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=listen, gossip=gossip, http=http, kafka=kafka
+    )
+    async with quorumlog.Node(config), quorumlog.AsyncClient(listen) as client:
+        await client.event_store("shop").append("a", NewEvent(1, "paid"))
+        (lost,) = await client.lost_offsets("shop", 0)
+        page = await Api(http)("GET /topics/shop/records?from=1")
+        assert [record["offset"] for record in page["records"]] == [lost.stop]
+        messages = await asyncio.to_thread(read_to_end, kafka, "shop", [0], "read_committed", 1)
+        assert [message.offset() for message in messages] == [lost.stop]
+        async with open_channel(listen) as channel:
+            read = channel.unary_stream(
+                "/quorumlog.v1.Records/Read",
+                response_deserializer=plain_pb2.ReadResponse.FromString,
+            )
+            responses = read(plain_pb2.ReadRequest(topic="shop", offset=1).SerializeToString())
+            assert [each.offset async for page in responses for each in page.records] == [lost.stop]
+
+
+TRIM = """
+import sys, quorumlog
+with quorumlog.connect(sys.argv[1], exclusive=True) as client:
+    assert not client.checkpoints("shop")
+    client.delete_before("shop", 0, client.offset("shop", 0, "latest"), force=True)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [RELEASE_0_4, RELEASE_0_5])
+def test_an_earlier_release_keeps_the_record_of_the_loss(tmp_path, views, release):
+    command = [sys.executable, "-c", TRIM, f"file:{tmp_path}/data"]
+    subprocess.run(command, env=os.environ | environment_of(release), check=True)
+    with connect(tmp_path) as client:
+        assert client.lost_offsets("shop", 0) == [range(2_000_000_000)]
