@@ -14,7 +14,9 @@ import pytest
 
 from quorumlog.broker import leader_relay
 from quorumlog.broker.metadata import proposer
+from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.leader_watch import LeaderWatch, Wait
 from sim import rpc
@@ -28,6 +30,9 @@ PACE_S = 0.2
 TTL_S = 4
 REPLICAS = ["n1", "n2", "n3"]
 """The first one fails. The fourth node has no partitions."""
+
+GET = TABLES_SERVICE + "Get", table_pb2.GetRequest(table="kv", keys=["k"]), table_pb2.GetResponse
+INIT_PRODUCER = LOG_SERVICE + "InitProducer", pb.InitProducerRequest(), pb.InitProducerResponse
 
 # The programs run until the simulation ends, which may be in the middle of a send.
 pytestmark = pytest.mark.filterwarnings("ignore:.*ended with an open producer")
@@ -81,13 +86,9 @@ def appends(client):
     return repeated(lambda: store.append("s", NewEvent(1, "E")))
 
 
-def forwarded(cluster, node, _):
+def forwarded(cluster, node, call, _):
     connection = cluster.fabric.client(Process("plain")).connect(cluster.machines.addresses[node])
-    method, request = (
-        "/quorumlog.tables.v1.Tables/Get",
-        table_pb2.GetRequest(table="kv", keys=["k"]),
-    )
-    return repeated(partial(connection.unary, method, request, table_pb2.GetResponse, 30))
+    return repeated(partial(connection.unary, *call, 30))
 
 
 def programs(cluster):
@@ -105,8 +106,9 @@ def programs(cluster):
         "group": commits,
         "queue": jobs,
         "lock": holding,
-        "forwarded by a replica": partial(forwarded, cluster, "n2"),
-        "forwarded by another node": partial(forwarded, cluster, "n4"),
+        "forwarded by a replica": partial(forwarded, cluster, "n2", GET),
+        "forwarded by another node": partial(forwarded, cluster, "n4", GET),
+        "forwarded proposal": partial(forwarded, cluster, "n2", INIT_PRODUCER),
     }
 
 
