@@ -33,6 +33,8 @@ VARIANTS = list(
     itertools.product(("synchronous", "asyncio"), ("consumer", "producer"), ("submit", "produce"))
 )
 KEYS = 32
+MAX_LAG = 3000
+"""Above this, the input pauses. Otherwise a slow machine could not catch up at the end."""
 LAST_LINES = {
     SIGINT: {"KeyboardInterrupt"},
     SIGHUP: {"planned exit"},
@@ -85,14 +87,17 @@ def shuffled_for_ever(items: Sequence[T], rng: random.Random) -> Iterator[T]:
         yield from rng.sample(items, len(items))
 
 
-def feed(client: Client, topic: str, stop: threading.Event) -> int:
+def feed(client: Client, name: str, stop: threading.Event) -> int:
     """Append ascending numbers in bursts until ``stop`` is set, and return their count."""
     count = 0
-    with client.producer(topic) as producer:
+    with client.producer(f"{name}-in") as producer:
         while not stop.wait(0.1):
             for number in range(count, count + 2 * KEYS):
                 producer.produce(b"%d" % number, key=b"%d" % key_of(number))
             count += 2 * KEYS
+            if count % (20 * KEYS) == 0 and name in client.list_groups():
+                while client.group(name).describe().lag > MAX_LAG and not stop.is_set():
+                    stop.wait(0.5)
     return count
 
 
@@ -119,7 +124,7 @@ def run_pipeline(
         for topic in (f"{name}-in", f"{name}-out"):
             client.create_topic(topic, partitions=4)
         cleanup.callback(stop_feeding.set)
-        feeding = pool.submit(feed, client, f"{name}-in", stop_feeding)
+        feeding = pool.submit(feed, client, name, stop_feeding)
         members = [start(), start()]
         for signal in itertools.islice(shuffled_for_ever(signals, rng), ROUNDS):
             # The other member may be starting, so some signals arrive during a rebalance.
