@@ -71,8 +71,8 @@ class _Etcd(Cluster):
         self._answer_limit_s = answer_limit_s
         leader = members.leader()
         others = [address for address in members.addresses if address != leader]
-        self._clients = [EtcdClient(address) for address in (leader, *others)]
-        self._turns = itertools.cycle(self._clients)
+        self._clients = {address: EtcdClient(address) for address in (leader, *others)}
+        self._turns = itertools.cycle(self._clients.values())
         self._client = next(self._turns)
         self._blocking_channel = open_blocking_channel(leader)
         self._blocking_put = self._blocking_channel.unary_unary(PUT)
@@ -95,13 +95,15 @@ class _Etcd(Cluster):
         return partial(self._members.send_signal, self._members.leader())
 
     async def sender_for_silence(self, topic: str) -> Single:
-        """Through a follower, because the client would stay with a silent member."""
+        """Through the followers, because the client would stay with a silent member."""
+        leader = self._members.leader()
+        self._turns = itertools.cycle(it for at, it in self._clients.items() if at != leader)
         self._client = next(self._turns)
         return self._send_one
 
     async def aclose(self) -> None:
         self._blocking_channel.close()
-        for client in self._clients:
+        for client in self._clients.values():
             await client.close()
 
     def _next_key(self, topic: str) -> bytes:
