@@ -25,7 +25,7 @@ from quorumlog.types import NodeId, RaftGroupId
 
 IN_SYNC_S: Final = 2.0
 
-_RECOVERING: Final = "it has lost its data, and does not vote until it has copied them"
+_RECOVERING: Final = "it has lost its data, and cannot lead until it has copied them"
 
 
 class ReplicaState(StrEnum):
@@ -108,7 +108,7 @@ class NodeReport:
     held_back: Sequence[HeldBack] = ()
     """The open transactions that hold back the readers of groups in ``led``."""
     recovering: Collection[RaftGroupId] = ()
-    """The groups whose replica has lost data, and does not vote yet."""
+    """The groups whose replica has lost data, and has no full vote yet."""
     unheard_s: Mapping[NodeId, float] = field(default_factory=dict)
     """The nodes whose heartbeats do not arrive, and for how long."""
 

@@ -155,7 +155,7 @@ BACKUP_MAX_AGE = _gauge(
 REPLICAS = _gauge(
     "quorumlog_replicas",
     "Replicas of partitions on this node. The state is leader, follower, leaderless (it knows no "
-    "leader), recovering (it lost data, and does not vote) or closed.",
+    "leader), recovering (it lost data, and cannot lead) or closed.",
     "state",
 )
 QUIESCED = _gauge(
