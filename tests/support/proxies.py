@@ -1,0 +1,104 @@
+"""Runs nginx and HAProxy on loopback, with the configurations of the manual."""
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from quorumlog import Tls
+from quorumlog.testing.ports import reserve_port, text_of
+from support.waiting import wait_for
+
+PROXIES: Final = ("nginx, TCP", "nginx, HTTP/2", "HAProxy, TCP", "HAProxy, HTTP/2")
+"""The headings of the configurations."""
+
+_PAGE: Final = Path(__file__).parents[2] / "docs/operations/proxies.md"
+_RAISED_LIMITS: Final = r".*(client_max_body_size|max.concurrent.streams|http-reuse).*\n"
+
+
+@contextmanager
+def running_proxy(
+    kind: str, servers: Sequence[str], tls: Tls | None = None, edit: Callable[[str], str] = str
+) -> Iterator[str]:
+    """Yield the address of one of ``PROXIES`` in front of up to three ``servers``. The test is
+    skipped if the program is missing.
+
+    Args:
+        tls: the files of an HTTP/2 proxy, which then uses TLS on both sides.
+        edit: changes the configuration.
+    """
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="proxy-")))
+        place = stack.enter_context(reserve_port()).getsockname()
+        text = _with_addresses(_documented(kind), text_of(place), servers)
+        text = _without_tls(text) if tls is None else _with_files(text, tls, folder)
+        prepare = _nginx if kind.startswith("nginx") else _haproxy
+        process = stack.enter_context(subprocess.Popen(prepare(edit(text), folder)))
+        stack.callback(process.kill)
+
+        def listens() -> bool:
+            assert process.poll() is None, f"{kind} has exited"
+            with socket.socket() as probe:
+                return probe.connect_ex(place) == 0
+
+        wait_for(f"{kind} listens", listens)
+        yield text_of(place)
+
+
+def default_limits(text: str) -> str:
+    """An ``edit`` that raises no limit. Idle streams end after a second, not after a minute."""
+    return re.sub(_RAISED_LIMITS, "", text).replace(" 1d", " 1s")
+
+
+def _documented(kind: str) -> str:
+    section = _PAGE.read_text().partition(f"### {kind}\n")[2]
+    return section.split("```")[1].partition("\n")[2]
+
+
+def _with_addresses(text: str, address: str, servers: Sequence[str]) -> str:
+    for number, server in enumerate(servers, 1):
+        text = text.replace(f"10.0.0.{number}:7400", server)
+    return re.sub(r".* 10\.0\.0\..*\n", "", text.replace("10.0.0.9:7400", address))
+
+
+def _without_tls(text: str) -> str:
+    text = re.sub(r".*ssl_.*\n", "", text).replace("grpcs:", "grpc:").replace(" ssl;", ";")
+    return re.sub(r" ssl .*", " proto h2", text)
+
+
+def _with_files(text: str, tls: Tls, folder: Path) -> str:
+    ca, cert, key = (Path(path).read_text() for path in (tls.ca, tls.cert, tls.key))
+    for name, pem in {"ca": ca, "cert": cert, "key": key, "cert-and-key": cert + key}.items():
+        (folder / f"{name}.pem").write_text(pem)
+    return text.replace("/etc/proxy", str(folder))
+
+
+def _nginx(text: str, folder: Path) -> list[str]:
+    """Return the command for one process that writes only to ``folder``."""
+    for module in re.findall(r"load_module (.*);", text):
+        if not Path(module).exists():
+            pytest.skip(f"{module} is not installed")
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
+    own = f"daemon off; master_process off; pid {folder}/pid;"
+    (folder / "config").write_text(text.replace("http {", "http {" + paths) + own)
+    return [_find("nginx"), "-e", "stderr", "-c", str(folder / "config")]
+
+
+def _haproxy(text: str, folder: Path) -> list[str]:
+    (folder / "config").write_text(text)
+    # Without -n, it allocates memory for as many connections as it may open files.
+    return [_find("haproxy"), "-db", "-n", "400", "-f", str(folder / "config")]
+
+
+def _find(program: str) -> str:
+    path = shutil.which(program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin"]))
+    return path or pytest.skip(f"{program} is not installed")
