@@ -113,3 +113,11 @@ print(os.wait()[1])
 """
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=30)
     assert (ended.returncode, ended.stdout) == (0, b"0\n")
+
+
+async def test_the_event_loop_can_wait_without_a_limit():
+    executor = ThreadExecutor(1)
+    try:
+        assert executor.run_and_wait(lambda: 7, float("inf")).result() == 7
+    finally:
+        executor.close()

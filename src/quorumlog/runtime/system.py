@@ -538,7 +538,7 @@ class ThreadExecutor:
         ``timeout_s``."""
         waiter = _Waiter()
         future = self._submit(function, waiter)
-        if not waiter.ended.acquire(timeout=timeout_s):
+        if not waiter.ended.acquire(timeout=min(timeout_s, threading.TIMEOUT_MAX)):
             with self._lock:
                 waiter.has_given_up = True
         if waiter.outcome is not None:
