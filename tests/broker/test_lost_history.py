@@ -15,6 +15,7 @@ from quorumlog import (
     AsyncClient,
     ComparisonFailed,
     HistoryLost,
+    LockLost,
     RevisionCompacted,
     StaleFencingToken,
     WrongExpectedVersion,
@@ -24,6 +25,7 @@ from quorumlog.eventstore import Event, NewEvent
 from quorumlog.protocol.names import GROUP_TABLE
 from sim.restore.over_the_network import SimBucket
 from support.cluster_backups import Site
+from support.kafka_groups import wire_to
 from support.lost_majority import FIRST, LostMajority
 from support.moving_cluster import RECORDS, TOPIC
 
@@ -267,5 +269,56 @@ def test_a_group_that_has_lost_commits_repeats_its_outputs_unless_it_is_reset(is
         await cluster.produce(b"second", topic="in")
         await copy()
         assert await cluster.values("out") == [b"first"] * (1 if is_reset else 2) + [b"second"]
+
+    run(scenario)
+
+
+def test_a_kafka_consumer_that_validates_its_position_sees_the_truncation():
+    async def scenario(cluster, client):
+        async with losing(cluster):
+            await cluster.produce(b"lost")
+            epoch = cluster.open_replica("n4").log.last_term
+        await cluster.produce(b"new")
+        await cluster.until_regrown()
+        async with wire_to(cluster, cluster.leader(cluster.group)) as wire:
+            assert (await wire.end_of_epoch(TOPIC, epoch)).end_offset == RECORDS
+
+    run(scenario)
+
+
+def test_the_loss_is_known_after_a_compaction():
+    async def scenario(cluster, client):
+        async def put(value):
+            async with client.producer("latest") as producer:
+                await producer.send(value, key=b"key")
+
+        config = {"cleanup": "compact", "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1000}
+        await client.create_topic("latest", config=config, assignments=[DOOMED])
+        await put(b"old")
+        async with losing(cluster):
+            await put(b"lost")
+        await put(b"new")
+        lost = [range(1, await client.offset("latest", 0, "latest") - 1)]
+        await place(cluster, client, "latest", ["n1"])
+        await asyncio.sleep(65.0)
+        await place(cluster, client, "latest", SAFE)
+        assert await cluster.values("latest") == [b"new"]
+        assert await client.lost_offsets("latest", 0) == lost
+
+    run(scenario)
+
+
+def test_a_lost_lock_is_free_and_its_holder_cannot_write():
+    async def scenario(cluster, client):
+        await client.create_topic("settings", config={"table": True}, assignments=[DOOMED])
+        table = client.table("settings")
+        await table.put("key", b"kept")
+        async with losing(cluster):
+            lost = await table.lock("a", ttl_s=60).acquire()
+        async with table.lock("a", timeout_s=0) as held:
+            assert held.token > lost.token
+            with pytest.raises(LockLost):
+                await lost.transaction().put("key", b"stale").commit()
+        await asyncio.wait_for(lost.lost.wait(), 30)
 
     run(scenario)

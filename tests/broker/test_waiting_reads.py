@@ -2,12 +2,21 @@
 
 import asyncio
 import random
+from contextlib import aclosing
 
 import pytest
 
+from quorumlog.api.log_service import LogService
+from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import NotLeader
+from quorumlog.kafka.wire.codes import Code
+from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.names import QUEUE_TABLE
 from sim.process import Process
+from support.coordinators import on_nodes
+from support.handler_calls import duplex_of
+from support.kafka_groups import wire_to
 from support.moving_cluster import MovingCluster
 from support.partition_transactions import Writer
 
@@ -59,3 +68,65 @@ def test_a_leader_that_steps_down_ends_a_waiting_read(read, is_cut_off):
         await cluster.loop.spawn(leader.process, step_down(), "step-down")
 
     MovingCluster(3).run(scenario)
+
+
+async def leader_of(cluster, topic):
+    group = cluster.metadata.partition(topic, 0).group
+    await cluster.until(lambda: cluster.leader(group) is not None)
+    return cluster.leader(group)
+
+
+async def outcome_after_cut(cluster, topic, read):
+    """Cut off the leader at which ``read`` waits. It has to end with the leadership."""
+    leader = await leader_of(cluster, topic)
+    replica = cluster.replica(leader, cluster.metadata.partition(topic, 0).group)
+    reading = asyncio.ensure_future(read)
+    await asyncio.sleep(1)
+    assert not reading.done()
+    cluster.isolate(leader, 20.0)
+    await cluster.until(lambda: not replica.serving)
+    return await asyncio.wait_for(reading, 0.1)
+
+
+@on_nodes(3)
+async def test_a_kafka_fetch_ends_with_the_leadership(cluster, client):
+    await client.create_topic("read", replicas=3)
+    async with wire_to(cluster, await leader_of(cluster, "read")) as wire:
+        (result,) = await outcome_after_cut(cluster, "read", wire.fetch("read", 0, wait_s=10))
+    assert result.error_code == Code.NOT_LEADER_OR_FOLLOWER
+
+
+@on_nodes(3)
+async def test_a_tail_ends_with_the_leadership(cluster, client):
+    async def requests():
+        consume = {"topic": "read", "start": {"offset": 0}, "follow": True}
+        yield quorumlog_pb2.TailRequest(id=1, consume=consume)
+        await asyncio.Event().wait()
+
+    async def ended_ids(broker):
+        tail = LogService(broker).Tail(duplex_of(requests()), LOCAL_CALLER)
+        async with aclosing(tail):
+            while True:
+                encoded = (await anext(tail)).SerializeToString()
+                for delivery in quorumlog_pb2.TailResponse.FromString(encoded).deliveries:
+                    if not delivery.response:
+                        return delivery.ids
+
+    await client.create_topic("read", replicas=3)
+    leader = await leader_of(cluster, "read")
+    assert await outcome_after_cut(cluster, "read", ended_ids(leader.broker)) == [1]
+
+
+@on_nodes(3)
+async def test_a_wait_for_jobs_ends_with_the_leadership(cluster, client):
+    name = f"{QUEUE_TABLE}q"
+    await client.create_topic("jobs", replicas=3)
+    async with client.queue("jobs", group="q"):
+        tables = (await leader_of(cluster, name)).broker.tables
+        table = tables.table(name, 0)
+        (lease,) = table.replica.state.leases
+        request = pb.ReceiveRequest(
+            topic="jobs", lease=table.first_token + lease, sequence=1000, wait_ms=WAIT_MS
+        )
+        with pytest.raises(NotLeader):
+            await outcome_after_cut(cluster, name, tables.queue_of(table).receive(request))
