@@ -10,7 +10,6 @@ from quorumlog.broker.status.safety import argument_for
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
-from quorumlog.protocol.topic_config import UNSET
 from quorumlog.replication.catch_up.generations import Loss
 from quorumlog.types import PAGE_BYTES
 
@@ -18,7 +17,7 @@ MAX_CONFIRMED: Final = 200
 """Partitions in one request, so that it fits into the audit log."""
 
 _RECORDS_LOSSES: Final = (0, 6)
-"""From this release on, the chosen node records the lost offsets, and always skips them."""
+"""From this release on, the chosen node records the lost offsets."""
 
 
 async def recover_partitions(
@@ -68,8 +67,8 @@ def _message(metadata: MetadataState, step: Step) -> pb.PartitionRecovery:
         if loss is not Loss.NOTHING and not step.topic.config.table:
             node = metadata.node(step.node)
             message.records_loss = node is not None and release_of(node.version) >= _RECORDS_LOSSES
-            message.has_retention_records = step.topic.config.retention_records != UNSET
-            message.reuses_offsets = message.has_retention_records and not message.records_loss
+    if step.removes_retention_records:
+        message.removed_retention_records = step.topic.config.retention_records
     if step.copy is not None:
         message.end_offset = step.copy.end_offset
         message.last_write_ms = step.copy.last_write_ms

@@ -301,13 +301,19 @@ def test_revisions_and_lock_tokens_of_a_table_do_not_go_back():
     LostMajority().run(scenario)
 
 
-def test_retention_by_records_keeps_the_surviving_records():
+def test_no_release_can_apply_retention_records_to_the_skipped_offsets():
     async def scenario(cluster: LostMajority) -> None:
         await lose_the_newest(cluster)
         async with cluster.client() as client:
-            await client.alter_topic(TOPIC, retention_records=1000, force=True)
+            await client.alter_topic(
+                TOPIC, retention_records=1000, retention_bytes=10**9, force=True
+            )
+        await cluster.plan()
+        assert cluster.metadata.topic(TOPIC).config.retention_records == 1000
         (step,) = await cluster.recover()
-        assert (step.reuses_offsets, step.has_retention_records) == (False, True)
+        config = cluster.metadata.topic(TOPIC).config
+        assert (config.retention_records, config.retention_bytes) == (-1, 10**9)
+        assert (step.reuses_offsets, step.removed_retention_records) == (False, 1000)
         assert step.records_loss
         await cluster.produce(b"new")
         await asyncio.sleep(5.0)

@@ -33,7 +33,7 @@ _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no nod
 
 HARMLESS = {
     "quorumlog.v1.PartitionRecovery.records_loss": _OF_THE_PLAN,
-    "quorumlog.v1.PartitionRecovery.has_retention_records": _OF_THE_PLAN,
+    "quorumlog.v1.PartitionRecovery.removed_retention_records": _OF_THE_PLAN,
     "quorumlog.v1.AlterTopicRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ConsumeRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.DeleteBeforeRequest.topic_id": _NO_TOPIC_IDS,

@@ -4,6 +4,7 @@ Any node can do it, and keeps no state (docs/design/failures.md):
 
 1. It asks all nodes for their copies, and plans (``recovery_plan.py``). The operator confirms.
 2. It plans again, and assigns each partition whose plan is unchanged to the node of its best copy.
+   A topic that loses records first loses its ``retention_records``.
 3. It reports that move as complete, at the first index of a new generation. This is the commit
    point. Before it, the partition has no majority as before, and a new call begins again.
 
@@ -28,6 +29,7 @@ from quorumlog.broker.reports.copies import Copy
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.status.survey import MAX_GROUPS
 from quorumlog.errors import InvariantViolation, QuorumlogError, Unavailable, UnsafeChange
+from quorumlog.protocol.topic_config import UNSET
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
@@ -128,6 +130,9 @@ class PartitionRecovery:
 
     async def _commit(self, steps: Sequence[Step]) -> None:
         broker = self._broker
+        for step in steps:
+            if step.removes_retention_records and self._unchanged(step) is not None:
+                await self._remove_retention_records(step.partition.group)
         assigned = [step for step in steps if self._unchanged(step) is not None]
         outcomes = await asyncio.gather(*map(self._assign, assigned), return_exceptions=True)
         report = metadata_pb2.ReplicasMoved()
@@ -152,6 +157,20 @@ class PartitionRecovery:
         partition = self._broker.metadata.group(step.partition.group)
         is_same = partition is not None and partition.config_index == step.partition.config_index
         return partition if is_same else None
+
+    async def _remove_retention_records(self, group: RaftGroupId) -> None:
+        metadata = self._broker.metadata
+        topic = metadata.topic_of(group)
+        limit = topic.config.retention_records
+        if limit == UNSET:
+            return  # for another of its partitions
+        message = metadata_pb2.AlterTopic(
+            name=topic.name,
+            config=metadata_pb2.TopicConfig(retention_records=UNSET),
+            first_group=metadata.first_group(topic.name, metadata.topic_id(topic.name)),
+        )
+        await apply_command(self._broker, metadata_pb2.Command(alter_topic=message))
+        _log.warning("retention_records_removed", topic=topic.name, retention_records=limit)
 
     async def _assign(self, step: Step) -> None:
         message = metadata_pb2.AssignReplicas(group=step.partition.group, wanted=[step.node or ""])

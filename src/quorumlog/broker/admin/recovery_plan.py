@@ -1,7 +1,7 @@
 """Decides whether a partition has lost its majority, and from which copy it can continue; pure.
 
 A *copy* is what a node that is up reports of its replica. A copy that ``is_recovering`` has lost
-batches that it had acknowledged: it does not vote, but it may still be the best one. The *holders*
+batches that it had acknowledged: it cannot lead, but it may still be the best one. The *holders*
 of a partition are its replicas and the targets of its moves.
 """
 
@@ -14,6 +14,7 @@ from quorumlog.broker.reconcilers.takeovers import ordered_generation
 from quorumlog.broker.reports.copies import Copy
 from quorumlog.broker.status.safety import argument_for, names_of
 from quorumlog.log.config import FSYNC_ALWAYS
+from quorumlog.protocol.topic_config import UNSET
 from quorumlog.protocol.workers import machine_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.generations import MAX_NUMBER, Generation, Loss, is_left_behind
@@ -38,6 +39,14 @@ class Step:
     copy: Copy | None = None
     generation: Generation | None = None
     obstacle: str = ""
+
+    @property
+    def removes_retention_records(self) -> bool:
+        """With that limit, release 0.5 would reuse the lost offsets. Release 0.4 would count the
+        skipped ones, and delete the surviving records. Every feature level admits both."""
+        config = self.topic.config
+        is_lossy = self.generation is not None and self.generation.loss is not Loss.NOTHING
+        return is_lossy and not config.table and config.retention_records != UNSET
 
 
 class Planner:

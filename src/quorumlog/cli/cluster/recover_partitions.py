@@ -12,7 +12,7 @@ import click
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import local_time, plural, print_json
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
-from quorumlog.quoting import escaped
+from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.quorumlog_pb2 import PartitionRecovery, RecoverPartitionsResponse
@@ -128,15 +128,19 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
     if step.reuses_offsets:
         yield (
             f"{step.topic} has retention_records, so release 0.5 gives new records the offsets of "
-            f"lost ones, and consumers skip them: upgrade {step.node} first"
+            "lost ones, and consumers skip them: remove that setting first"
         )
     else:
         yield "offsets jump ahead by some billions, so that consumers miss no new record"
-        if step.has_retention_records:
-            yield (
-                f"remove retention_records from {step.topic} before a downgrade to release 0.4 or "
-                "earlier, which would count the skipped offsets and delete the surviving records"
-            )
+    if limit := step.removed_retention_records:
+        command = command_line(
+            f"quorumlog topic alter {{}} --retention-records {limit}", step.topic
+        )
+        yield (
+            f"retention_records is removed from {step.topic}, because release 0.4 would count the "
+            "skipped offsets and delete the surviving records. If no node will run 0.4 or earlier "
+            f"again, restore the limit before the disks fill: `{command}`"
+        )
     if step.records_loss:
         yield (
             "projections and subscriptions that have read lost events stop with an error, unless "

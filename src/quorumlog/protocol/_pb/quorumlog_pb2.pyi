@@ -1344,7 +1344,7 @@ class RecoverPartitionsResponse(_message.Message):
     def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
 
 class PartitionRecovery(_message.Message):
-    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "has_retention_records")
+    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "removed_retention_records")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     IS_TABLE_FIELD_NUMBER: _ClassVar[int]
@@ -1356,7 +1356,7 @@ class PartitionRecovery(_message.Message):
     LAST_WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     REUSES_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_LOSS_FIELD_NUMBER: _ClassVar[int]
-    HAS_RETENTION_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_RETENTION_RECORDS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     is_table: bool
@@ -1368,8 +1368,8 @@ class PartitionRecovery(_message.Message):
     last_write_ms: int
     reuses_offsets: bool
     records_loss: bool
-    has_retention_records: bool
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., has_retention_records: bool = ...) -> None: ...
+    removed_retention_records: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., removed_retention_records: _Optional[int] = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "undo", "replicas")
