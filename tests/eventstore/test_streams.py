@@ -253,6 +253,16 @@ def test_a_store_is_kept_on_disk(open_store: Callable[..., Any], tmp_path: Path)
         store.load("a")
 
 
+@pytest.mark.parametrize("name", ["", "moved"])
+def test_an_event_needs_neither_a_type_nor_a_codec(name: str) -> None:
+    headers = {"quorumlog-id": bytes(16)} | ({"type": name.encode()} if name else {})
+    with quorumlog.open(None, key_index=True) as log:
+        store = quorumlog.EventStore(log)
+        log.append_keyed([quorumlog.RecordData(b'{"amount": 7}', b"a", headers)])
+        for events in (store.load("a"), store.read("a"), store.read_all()):
+            assert [(each.type, each.data) for each in events] == [(name, {"amount": 7})]
+
+
 def test_records_of_other_programs_are_no_events() -> None:
     with quorumlog.open(None, key_index=True) as log:
         store = quorumlog.EventStore(log)

@@ -131,7 +131,7 @@ def read(
             events = store.read(name, start, reverse=reverse)
         printed = 0
         async for event in events:
-            if wanted and event.record.headers[TYPE] not in wanted:
+            if wanted and event.record.headers.get(TYPE) not in wanted:
                 continue
             if context.json:
                 print_json(_document(event))
@@ -170,7 +170,7 @@ def _line(event: "Event") -> str:
         local_time(record.timestamp_ms),
         record.key or b"",
         str(record.version),
-        record.headers[TYPE],
+        record.headers.get(TYPE, b""),
         data,
     )
     return "\t".join(map(escaped, cells))

@@ -91,7 +91,7 @@ def notification_id_of(offset: int) -> int:
 def notification_of(record: VersionedRecord, topics: Collection[str] = ()) -> Notification | None:
     """The notification of the event in ``record``. None: it is no event, or has none of the
     ``topics``, if there are any."""
-    if record.key is None or not is_event(record):
+    if record.key is None or TYPE not in record.headers or not is_event(record):
         return None
     topic = _topic_of(record)
     if topics and topic not in topics:

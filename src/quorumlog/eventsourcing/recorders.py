@@ -40,6 +40,7 @@ from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventsourcing.streams import Streams
 from quorumlog.eventsourcing.subscription import Follower
 from quorumlog.eventstore.lost_history import last_positions
+from quorumlog.eventstore.models import TYPE
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.eventstore.translation import is_event
 from quorumlog.runtime.logger import get_logger
@@ -102,7 +103,7 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
         self, key: bytes, gt: int | None, lte: int | None, *, newest_first: bool
     ) -> Iterator[VersionedRecord]:
         for record in self._log.read_key(key, reverse=newest_first):
-            if not is_event(record):
+            if TYPE not in record.headers or not is_event(record):
                 continue
             version = version_of(record)
             is_older = gt is not None and version <= gt

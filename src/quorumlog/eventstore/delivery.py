@@ -14,7 +14,7 @@ from quorumlog.errors import NodeTooOld
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.subjects import Subjects
-from quorumlog.eventstore.translation import events_of, is_of_a_store
+from quorumlog.eventstore.translation import events_of, is_event, is_of_a_store
 from quorumlog.types import VersionedRecord
 
 
@@ -32,7 +32,7 @@ class DeliveredEvent(Event[Any]):
     __slots__ = ("_plain", "_subjects", "_types")
 
     def __init__(self, types: EventTypes, subjects: Subjects, record: VersionedRecord) -> None:
-        if not is_of_a_store(record):
+        if not (is_of_a_store(record) or is_event(record)):
             raise NotAnEvent
         self._record = record
         self._types = types

@@ -258,7 +258,7 @@ class EventTypes(KeepsFormerNames):
         """As :meth:`_decode`, for the decrypted record of an event."""
         headers = record.headers
         decoders = self._decoders
-        kind = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
+        kind = headers.get(TYPE, b""), headers.get(CODEC, b"json"), headers.get(SCHEMA, b"1")
         decoder = decoders.get(kind)
         if decoder is None:
             name, codec, schema = kind

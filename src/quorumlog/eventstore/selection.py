@@ -32,7 +32,7 @@ from typing import Any, Final
 
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import CODEC, SCHEMA, SUBJECT, TYPE, Event
-from quorumlog.eventstore.translation import events_of, stream_prefix
+from quorumlog.eventstore.translation import events_of, is_untyped_event, stream_prefix
 from quorumlog.log.format.records import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
@@ -65,7 +65,7 @@ class EventFilter:
         return [Selector(name, header=TYPE) for name in sorted(self._names or ())]
 
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
-        """The matching ones of ``records``, without those that an event store did not write."""
+        """The matching ones of ``records``, without those that are no events."""
         names, prefix = self._names, self._prefix
         return [
             record
@@ -73,8 +73,8 @@ class EventFilter:
             if record.key is not None
             and record.key.startswith(prefix)
             and RECORD_ID in record.headers
-            and TYPE in record.headers
-            and (names is None or record.headers[TYPE] in names)
+            and (TYPE in record.headers or is_untyped_event(record))
+            and (names is None or record.headers.get(TYPE) in names)
         ]
 
     def plain_events(self, records: Sequence[VersionedRecord]) -> list[Event] | None:

@@ -7,8 +7,8 @@ key                     the name of the stream, in UTF-8
 value                   the data, as the codec encodes it. No value: the stream was deleted
 event time              optional
 header quorumlog-id     the id of the event, 16 bytes
-header type             the name of the event's type
-header codec            the name of the codec
+header type             the name of the event's type. Missing: empty, see :func:`is_untyped_event`
+header codec            the name of the codec. Missing: json
 header schema           the version of the type, as decimal digits. Missing: 1
 header correlation-id   optional
 header causation-id     optional
@@ -222,9 +222,19 @@ def stored_records(
 
 
 def is_event(record: VersionedRecord) -> bool:
-    """Whether an event store wrote ``record``, and not to delete the stream."""
+    """Whether ``record`` is an event, other than the deletion of its stream."""
     headers = record.headers
-    return record.value is not None and TYPE in headers and RECORD_ID in headers
+    if TYPE not in headers:
+        return is_untyped_event(record)
+    return record.value is not None and RECORD_ID in headers
+
+
+def is_untyped_event(record: VersionedRecord) -> bool:
+    """Whether a record without a type has a JSON object, and a UUID as its only header. That is
+    what a program appends with ``AppendKeyed`` if it does not know the headers above."""
+    headers = record.headers
+    has_only_id = len(headers) == 1 and len(headers.get(RECORD_ID, b"")) == 16
+    return has_only_id and (record.value or b"").startswith(b"{")
 
 
 def is_event_within(wanted: ReadFilter | None) -> Callable[[VersionedRecord], bool]:
