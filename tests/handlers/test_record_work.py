@@ -223,8 +223,7 @@ async def test_an_unrelated_producer_fails_no_record(cluster, client, kind):
     async with opened as consumer:
         working = asyncio.create_task(consumer.work(sink.handle))
         for _ in range(100):
-            # Without a callback, a queue must take it for an output of its running handler.
-            await producer.produce(b"", on_delivery=(lambda _: None) if kind == "queue" else None)
+            await producer.produce(b"")
             await asyncio.sleep(0.08)
         consumer.stop()
         await working

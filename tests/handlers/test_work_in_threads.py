@@ -148,3 +148,61 @@ def test_a_close_after_work_calls_on_revoked():
         with own.group_consumer("in", "g", on_revoked=revoked.extend) as consumer:
             consumer.work(lambda _: consumer.stop())
     assert revoked == [("in", 0)]
+
+
+def test_errors_of_the_setup_make_no_dead_letters(client):
+    def denied(_):
+        raise quorumlog.PermissionDenied("no rule allows it")
+
+    def transact(_):
+        with consumer.transaction() as transaction:
+            transaction.append("out", b"")
+
+    with client.group_consumer("in", "g", follow=False) as consumer:
+        for handler, message in [
+            (lambda _: client.producer("missing").send(b""), "missing"),
+            (denied, "no rule"),
+            (lambda: None, "one argument"),
+            (transact, "concurrency=1"),
+        ]:
+            with pytest.raises(quorumlog.QuorumlogError, match=message):
+                consumer.work(handler, concurrency=2, dead_letter_topic="out")
+    assert client.group("g").describe().lag == 100
+    assert not list(client.consumer("out", follow=False))
+
+
+def test_a_handler_that_was_waited_for_is_committed(client):
+    def handle(_):
+        consumer.stop()
+        for _ in range(20):  # the event loop gets its turns to act on the stop
+            producer.send(b"")
+        producer.produce(b"")
+
+    with client.group_consumer("in", "g") as consumer, client.producer("out") as producer:
+        consumer.work(handle, grace_s=0)
+    assert client.group("g").describe().lag == 99
+
+
+def test_a_transaction_of_a_handler_works_with_automatic_commits(client):
+    def handle(record):
+        with consumer.transaction() as transaction:
+            transaction.append("out", record.value)
+            if record.offset == 40:
+                raise KeyError
+
+    consumer = client.group_consumer("in", "g", auto_commit_s=0.01)
+    with consumer, pytest.raises(KeyError):
+        consumer.work(handle)
+    assert client.group("g").describe().lag == 60
+    assert len(list(client.consumer("out", follow=False))) == 40
+
+
+@pytest.mark.parametrize("options", [{"group": "g"}, {"checkpoint": "c"}])
+def test_follow_must_agree_with_the_consumer(client, options):
+    seen = []
+    refusal = pytest.raises(quorumlog.InvalidArgument, match=r"consumer\(..., follow=False")
+    with client.consumer("in", **options) as consumer, refusal:
+        consumer.work(seen.append, follow=False)
+    with client.consumer("in", follow=False, **options) as consumer:
+        consumer.work(seen.append, follow=False)
+    assert len(seen) == 100

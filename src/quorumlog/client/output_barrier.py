@@ -17,7 +17,6 @@ from weakref import WeakSet
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
-from quorumlog.handlers.outputs import RunningHandlers
 from quorumlog.program_warnings import warn_of_loss
 
 MAX_UNCOUNTED: Final = 10_000
@@ -132,21 +131,13 @@ class Losses:
                 self.note_lost(failure.record_count, failure.error, failure.producer)
 
 
-class OutputBarrier(Losses):
-    """The open producers of one client, and all that they have lost, which is never reset. Use it
-    in the event loop."""
+class ClientLosses(Losses):
+    """The losses of all producers of a client, and which of them a ``flush`` has raised."""
 
-    def __init__(self, shutdown: Shutdown) -> None:
+    def __init__(self, producers: dict[OpenProducer, None]) -> None:
         super().__init__(WeakSet())
-        self.shutdown = shutdown
-        self.running_handlers = RunningHandlers()
-        self.producers: dict[OpenProducer, None] = {}
+        self.producers = producers
         """Each stays here until its close has ended. Any thread may add one."""
-        self.feeds: dict[Feed, None] = {}
-        """Those that read a consumer. Any thread may add one."""
-        self.reports: deque[str] = deque()
-        """What closed producers have not delivered, until :meth:`warn_of_losses`."""
-        self._close_deadline_s: float | None = None
         self._unflushed: dict[OpenProducer | None, int] = {}
         """``lost_count`` after each producer's last loss, unless ``flush`` has raised since. None
         stands for those that cannot flush any more."""
@@ -173,6 +164,26 @@ class OutputBarrier(Losses):
         """
         has_others = max(self._unflushed.values(), default=0) > known_count
         return known_count if has_others else self._lost_count
+
+
+class OutputBarrier(ClientLosses):
+    """The open producers of one client, and all that they have lost, which is never reset. Use it
+    in the event loop."""
+
+    def __init__(self, shutdown: Shutdown) -> None:
+        super().__init__({})
+        self.shutdown = shutdown
+        self.called_back = ClientLosses(self.producers)
+        """The failures that went to ``on_delivery``, which are not in ``lost_count``."""
+        self.feeds: dict[Feed, None] = {}
+        """Those that read a consumer. Any thread may add one."""
+        self.reports: deque[str] = deque()
+        """What closed producers have not delivered, until :meth:`warn_of_losses`."""
+        self._close_deadline_s: float | None = None
+
+    def note_flushed(self, producer: OpenProducer) -> None:
+        super().note_flushed(producer)
+        self.called_back.note_flushed(producer)
 
     async def settled(self) -> None:
         """Send all accepted records now, and wait until each is acknowledged or has failed.
@@ -202,6 +213,37 @@ class OutputBarrier(Losses):
         with suppress(IndexError):
             while True:
                 warn_of_loss(self.reports.popleft(), may_raise=may_raise)
+
+
+class ConsumerOutputs:
+    """The outputs that the commits of one consumer depend on, outside of ``work``.
+
+    Attributes:
+        trusts_callbacks: a failure that ``on_delivery`` gets is no loss. Released programs rely on
+            that, so only ``commit(records)`` ends it.
+    """
+
+    def __init__(self, barrier: OutputBarrier) -> None:
+        self.trusts_callbacks = True
+        self._barrier = barrier
+        self._known_counts = {barrier: 0, barrier.called_back: 0}
+
+    def skip_all(self) -> None:
+        """The losses so far fail no commit."""
+        self._known_counts = {losses: losses.lost_count for losses in self._known_counts}
+
+    def skip_flushed(self) -> None:
+        """The losses that ``flush`` has raised fail no commit."""
+        for losses, count in self._known_counts.items():
+            self._known_counts[losses] = losses.skip_flushed(count)
+
+    async def first_loss(self) -> QuorumlogError | None:
+        """Wait for the outputs, and return an error if one is lost."""
+        await self._barrier.settled()
+        for losses, count in self._known_counts.items():
+            if losses.lost_count > count and (losses is self._barrier or not self.trusts_callbacks):
+                return losses.last_error
+        return None
 
 
 class OutputsSince(NamedTuple):

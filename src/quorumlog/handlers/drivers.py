@@ -11,7 +11,12 @@ from typing import Any, Final
 from quorumlog.errors import Closed
 from quorumlog.handlers.calls import Call, within
 from quorumlog.handlers.coroutines import awaiting
-from quorumlog.handlers.options import RecordOptions, check_for_tasks, check_for_threads
+from quorumlog.handlers.options import (
+    RecordOptions,
+    check_for_tasks,
+    check_for_threads,
+    check_signature,
+)
 from quorumlog.handlers.runner import RecordRunner
 from quorumlog.handlers.source import Source
 from quorumlog.handlers.threads import HandlerThreads
@@ -30,6 +35,7 @@ async def work_in_tasks(
 ) -> None:
     """Work in the running event loop."""
     check_for_tasks(handler, stop)
+    check_signature(handler)
 
     async def call_back(function: Callable[[], object]) -> None:
         await callables.completed("a callback", function())
@@ -62,6 +68,7 @@ def work_in_threads(
     """Work in ``background``. The calling thread runs the callbacks, and with a concurrency of 1
     the handler, which can therefore use that thread's database connection."""
     is_set = check_for_threads(handler, stop)
+    check_signature(handler)
     work = _ThreadWork(source, handler, options, stop)
     try:
         background.call(work.start)

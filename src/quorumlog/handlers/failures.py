@@ -7,10 +7,12 @@ from quorumlog.errors import (
     AssignmentLost,
     Closed,
     OutcomeUnknown,
+    PermissionDenied,
     QuorumlogError,
     StaleFencingToken,
-    Unauthenticated,
+    TopicRecreated,
     UndecodableEvent,
+    UnknownTopic,
 )
 from quorumlog.runtime.logger import error_text, text_of
 
@@ -40,11 +42,13 @@ def is_cluster_failure(error: BaseException) -> bool:
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Whether the program wants to exit, or its client would fail for every record."""
+    """Whether the program wants to exit, or its setup would fail good records too."""
     if not isinstance(error, Exception):
         return True
     return not is_final(error) and any(
-        isinstance(each, Closed | StaleFencingToken | Unauthenticated)
+        isinstance(
+            each, Closed | StaleFencingToken | PermissionDenied | UnknownTopic | TopicRecreated
+        )
         for each in _client_errors(error)
     )
 

@@ -1,6 +1,7 @@
 """The arguments of ``work``, and their checks."""
 
 import asyncio
+import inspect
 import random
 import threading
 from collections.abc import Callable
@@ -71,6 +72,19 @@ class RecordOptions(WorkOptions):
             checks.number("batch_size", self.batch_size)
         checks.seconds("batch_wait_s", self.batch_wait_s)
         checks.number("max_attempts", self.max_attempts)
+
+
+def check_signature(handler: Callable[..., object]) -> None:
+    """Raise InvalidArgument if ``handler`` cannot be called with one argument."""
+    try:
+        # A decorator may supply the other arguments of the function that it wraps.
+        signature = inspect.signature(handler, follow_wrapped=False)
+    except (TypeError, ValueError):
+        return  # some built-in functions have none
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        raise InvalidArgument(f"{HANDLER} must take one argument: {error}") from None
 
 
 def check_for_tasks(handler: object, stop: object) -> None:

@@ -52,17 +52,13 @@ class HandlerOutputs:
 
     Attributes:
         input_index: the number of inputs for which the handler has returned.
-        is_open: False once the handler has ended.
+        is_open: False once the handler has ended. Tasks that it has left behind add nothing.
     """
 
-    __slots__ = ("_outputs", "_successors", "_trusts_callbacks", "input_index", "is_open")
+    __slots__ = ("_outputs", "_trusts_callbacks", "input_index", "is_open")
 
-    def __init__(
-        self, *, trusts_callbacks: bool = False, successors: "RunningHandlers | None" = None
-    ) -> None:
-        """``trusts_callbacks``: a failure that ``on_delivery`` gets is no loss. ``successors`` get
-        the records of tasks that the handler has left behind, which may now work for them."""
-        self._successors = successors
+    def __init__(self, *, trusts_callbacks: bool = False) -> None:
+        """``trusts_callbacks``: a failure that ``on_delivery`` gets is no loss."""
         self.input_index = 0
         self.is_open = True
         self._trusts_callbacks = trusts_callbacks
@@ -76,8 +72,6 @@ class HandlerOutputs:
         if self.is_open:
             output.input_index = self.input_index
             self._outputs.append(output)
-        elif self._successors:
-            self._successors.add(output)
 
     def note_raised(self, producer: object) -> None:
         """The handler is told that records of ``producer`` have failed."""
@@ -108,19 +102,6 @@ class HandlerOutputs:
 
     def _is_lost(self, output: Output) -> bool:
         return output.is_lost and not (output.has_callback and self._trusts_callbacks)
-
-
-class RunningHandlers(dict[HandlerOutputs, None]):
-    """The handlers of a client's queues that are running. Any thread may use it.
-
-    A record without a handler in its context may come from the thread pool of any of them, so it
-    is an output of all. This is a dict so that producers can test it without a call.
-    """
-
-    def add(self, output: Output) -> None:
-        for outputs in list(self):
-            if outputs.is_open:
-                outputs.add(output)
 
 
 current_outputs: Final[ContextVar[HandlerOutputs | None]] = ContextVar(

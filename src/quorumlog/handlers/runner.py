@@ -39,6 +39,8 @@ _CHECK_S: Final = 0.05
 """How often the source can start a rebalance while no records are taken from it."""
 _CLEAN_UP_S: Final = 1.0
 """How long cancelled handlers get for their ``finally`` blocks."""
+_LATE_OUTPUTS_S: Final = 2.0
+"""How long the outputs of a handler get that has used up the grace period."""
 
 
 class RecordRunner:
@@ -78,23 +80,37 @@ class RecordRunner:
         KeyboardInterrupt would end the event loop here.
         """
         source = self._source
-        loops = [self._start(self._read()), self._start(self._commit_at_intervals())]
+        reading, committing = self._start(self._read()), self._start(self._commit_at_intervals())
         try:
             await source.cursor.wait(self._ending.wait)
             if self._error is None and not self._has_time():
                 source.note_stop(self._options.grace_s + LAST_COMMIT_S)
             self.end()
-            for task in loops:
-                task.cancel()
-            await self.release(source.window.partitions, self._options.grace_s)
+            reading.cancel()
+            grace_s = await self._wait_for_calling_thread()
+            committing.cancel()
+            await self.release(source.window.partitions, grace_s)
         finally:
             self.end()
             self._cut_off(source.window.partitions)
             try:
-                await self._commit_last([*loops, *self._calls.values()])
+                await self._commit_last([reading, committing, *self._calls.values()])
             finally:
                 source.close()
         return self._error
+
+    async def _wait_for_calling_thread(self) -> float:
+        """``work`` cannot return before a handler in its own thread, so cutting that off would only
+        repeat its record. Returns what is left of the grace period."""
+
+        def has_returned() -> bool:
+            return not any(call.outputs.is_open for call in self._calls)
+
+        if self._can_cancel or self._options.concurrency > 1 or has_returned():
+            return self._options.grace_s
+        deadline_s = _now_s() + self._options.grace_s
+        await self._until(has_returned, None)
+        return max(deadline_s - _now_s(), _LATE_OUTPUTS_S)
 
     def end(self, error: BaseException | None = None) -> None:
         """Begin only the records that fill gaps, and then end the work."""
@@ -134,6 +150,8 @@ class RecordRunner:
                 "during `work`, a transaction must be in the handler, with concurrency=1: it "
                 "commits all earlier records too"
             )
+            for each in self._calls:  # a thread pool of the program does not tell its call
+                each.is_refused = True
             self._refuse_transaction(call)
             self.end(error)
             raise error
@@ -262,6 +280,7 @@ class RecordRunner:
             await self._invoke(call)
         call.outputs.is_open = False
         call.outputs.discard_current()
+        self._notify()
         count = call.handled_count
         if self._options.concurrency == 1:
             self._slice_records = 2 * count + 1

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 import quorumlog
-from quorumlog import JSON, AssignmentLost, InvalidArgument
+from quorumlog import JSON, AssignmentLost, InvalidArgument, StaleFencingToken
 from quorumlog.eventstore import NewEvent
 from support.coordinators import on_nodes
 from support.group_members import Reader, fill, positions, send
@@ -223,6 +223,49 @@ def test_serializers_accept_values_and_empty_polls(client, kind, codec, value):
         assert marshal.dumps(values)
         consumer.next_batch()
         assert yaml.safe_dump(consumer.getmany()) == "[]\n"
+
+
+@pytest.mark.parametrize(("is_stopped", "position"), [(False, 5), (True, 0)])
+def test_the_end_of_a_block_finishes_the_values_of_its_only_batch(client, is_stopped, position):
+    with group(client) as consumer:
+        consumer.next_batch().values()
+        if is_stopped:
+            consumer.stop()
+    assert committed(client) == position
+
+
+async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client):
+    async with quorumlog.connect_async("memory:finished") as own, group(own) as consumer:
+        (await consumer.next_batch()).values()
+    assert committed(client) == 5
+
+
+def test_a_bare_close_after_values_warns_and_repeats_the_batch(client):
+    consumer = group(client)
+    consumer.next_batch().values()
+    with pytest.warns(DeprecationWarning, match="not finished"):
+        consumer.close()
+    assert committed(client) == 0
+
+
+@KINDS
+def test_a_named_record_is_not_committed_if_only_a_callback_got_its_failure(client, kind):
+    client.create_topic("out")
+    client.fence("out", 0, 2)
+    producer = client.producer("out", fencing_token=1)
+    with kind(client, auto_commit_s=None) as consumer:
+        next(consumer)
+        producer.produce(b"", on_delivery=id)
+        consumer.commit()
+        producer.produce(b"", on_delivery=id)
+        with pytest.raises(StaleFencingToken):
+            producer.flush()
+        consumer.commit(next(consumer))
+        producer.produce(b"", on_delivery=id)
+        with pytest.raises(StaleFencingToken):
+            consumer.commit(next(consumer))
+    producer.abort()
+    assert committed(client) == 2
 
 
 def test_a_failed_loop_over_the_first_values_is_not_committed(client):

@@ -1,20 +1,20 @@
-"""A queue whose cluster is down, or whose handlers lose records outside of their context."""
+"""A queue whose cluster is down, or whose client loses records."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context, copy_context
+from contextvars import copy_context
 
 import pytest
 
 import quorumlog
-from quorumlog import Unavailable
+from quorumlog import AssignmentLost, Unavailable
 from support.coordinators import on_nodes
 from support.group_members import fill, send
 
 
-def test_a_job_fails_with_the_record_of_its_thread_pool():
+def test_a_job_fails_with_the_record_of_a_thread_that_has_its_context():
     def handle(job):
-        pool.submit(producer.produce, b"output").result()
+        pool.submit(copy_context().run, producer.produce, b"output").result()
         queue.stop()
 
     with quorumlog.connect("memory:") as client, ThreadPoolExecutor() as pool:
@@ -28,24 +28,19 @@ def test_a_job_fails_with_the_record_of_its_thread_pool():
         assert client.group("q").describe().lag == 1
 
 
-@pytest.mark.parametrize("has_earlier_context", [False, True])
 @on_nodes(1)
-async def test_a_job_fails_with_the_record_of_another_task(cluster, client, has_earlier_context):
-    await fill(client, "in", 1, 2)
+async def test_an_unrelated_failure_costs_a_loop_no_attempt(cluster, client):
+    await fill(client, "in", 1, 1)
     await client.fence("in", 0, 2)
-    producer, contexts, runs = client.producer("in", fencing_token=1), [], []
-
-    async def handle(job):
-        contexts.append(copy_context() if has_earlier_context else Context())
-        runs.append(job.offset)
-        if runs == [0, 1]:
-            await asyncio.create_task(producer.produce(b"output"), context=contexts[0])
-
-    async with client.queue("in", "q") as queue:
-        cluster.loop.call_later(10, queue.stop)
-        await queue.work(handle)
+    producer = client.producer("in", fencing_token=1)
+    async with client.queue("in", "q", max_attempts=1) as queue:
+        for _ in range(3):
+            job = await queue.get(10)
+            await producer.produce(b"metric")
+            with pytest.raises(AssignmentLost):
+                await job.accept()
+        await (await queue.get(10)).accept()
     producer.abort()
-    assert runs == [0, 1, 1]
 
 
 @on_nodes(1)

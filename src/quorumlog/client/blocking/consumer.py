@@ -151,6 +151,7 @@ class SyncRecordSource(Generic[V]):
         dead_letter_topic: str | None = None,
         stop: threading.Event | None = None,
         grace_s: float = DEFAULT_RECORD_GRACE_S,
+        follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each record, and move the checkpoint past those that are finished.
@@ -158,10 +159,11 @@ class SyncRecordSource(Generic[V]):
         ``SyncGroupConsumer.work`` describes the arguments. After the call, the position of each
         partition is its first unfinished record, also without a checkpoint.
         """
-        from quorumlog.client.consuming.work import CheckpointSource
+        from quorumlog.client.consuming.work import CheckpointSource, check_follow
         from quorumlog.handlers.drivers import work_in_threads
         from quorumlog.handlers.options import RecordOptions
 
+        check_follow(follow, is_following=not self._source._is_bounded)
         options = RecordOptions(
             concurrency,
             retry_delay_s,

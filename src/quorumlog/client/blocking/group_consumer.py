@@ -100,6 +100,7 @@ class SyncGroupConsumer(Generic[V]):
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
+            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
@@ -115,7 +116,8 @@ class SyncGroupConsumer(Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch whose ``values()`` the program has taken is always in doubt.
+        A batch whose ``values()`` the program has taken is in doubt, unless it is the only batch of
+        a ``with`` block that ends without an exception or a stop.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
@@ -204,6 +206,7 @@ class SyncGroupConsumer(Generic[V]):
         dead_letter_topic: str | None = None,
         stop: threading.Event | None = None,
         grace_s: float = DEFAULT_RECORD_GRACE_S,
+        follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each record, and commit those that are finished. Return after
@@ -225,12 +228,15 @@ class SyncGroupConsumer(Generic[V]):
                 ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
             grace_s: how long a stop or a rebalance waits for handlers. A thread cannot be
                 cancelled, so it may still run afterwards.
+            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
+        from quorumlog.client.consuming.work import check_follow
         from quorumlog.client.groups.work import GroupSource
         from quorumlog.handlers.drivers import work_in_threads
         from quorumlog.handlers.options import RecordOptions
 
+        check_follow(follow, is_following=self._member.options.follow)
         options = RecordOptions(
             concurrency,
             retry_delay_s,
@@ -283,8 +289,8 @@ class SyncGroupConsumer(Generic[V]):
         callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
     def transaction(self) -> SyncGroupTransaction:
-        """Begin outputs that are committed together with the positions. Needs
-        ``auto_commit_s=None``.
+        """Begin outputs that are committed together with the positions. Outside of ``work``, it
+        needs ``auto_commit_s=None``.
         """
         return SyncGroupTransaction(self._member, self._background)
 

@@ -296,5 +296,4 @@ class _ThreadWork(Generic[V]):
         return self._threads.call(copy_context(), self._call, job)
 
     def _call(self, job: SyncJob[V]) -> object:
-        with job._running():
-            return callables.joined(self._handler(job))
+        return callables.joined(self._handler(job))

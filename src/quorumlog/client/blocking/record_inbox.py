@@ -92,7 +92,7 @@ class RecordInbox(Generic[V]):
         if record is not None and waiting_bytes < MAX_WAITING_BYTES:
             entry = [record, key, partition, on_delivery]
             output = None
-            if outputs := current_outputs.get() or producer._running_handlers:
+            if (outputs := current_outputs.get()) is not None:
                 output = entry[_CALLBACK] = CallbackOutput(producer, on_delivery)
                 outputs.add(output)
             self._waiting_bytes += len(record)

@@ -25,6 +25,7 @@ from quorumlog.client.defaults import (
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_RETRY_TIMEOUT_S,
 )
+from quorumlog.client.output_barrier import ConsumerOutputs
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
@@ -175,7 +176,7 @@ class Consumer(RecordSource[V]):
         self._stream_starts: dict[int, int] = {}
         """The positions at which the last Arrow stream began."""
         self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
-        self._lost_outputs = 0
+        self._outputs = ConsumerOutputs(services.outputs)
         """The outputs that the client had lost when this consumer was opened, or committed."""
         self._partition_count = 0
         self._is_count_confirmed = False
@@ -237,7 +238,7 @@ class Consumer(RecordSource[V]):
         finally:
             self._opening = None
         self._is_open = True
-        self._lost_outputs = self._services.outputs.lost_count
+        self._outputs.skip_all()
         return None
 
     async def _begin_all(self) -> None:
@@ -539,7 +540,8 @@ class Consumer(RecordSource[V]):
         """
         self._commits_at_stop = False
         await self.open()
-        self._skip_flushed_outputs()
+        self._outputs.skip_flushed()
+        self._outputs.trusts_callbacks &= records is None
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)
@@ -600,14 +602,10 @@ class Consumer(RecordSource[V]):
         return committed
 
     async def _wait_for_outputs(self) -> None:
-        outputs = self._services.outputs
-        await outputs.settled()
-        known_count, self._lost_outputs = self._lost_outputs, outputs.lost_count
-        if self._lost_outputs > known_count and outputs.last_error is not None:
-            raise outputs.last_error
-
-    def _skip_flushed_outputs(self) -> None:
-        self._lost_outputs = self._services.outputs.skip_flushed(self._lost_outputs)
+        loss = await self._outputs.first_loss()
+        self._outputs.skip_all()
+        if loss is not None:
+            raise loss
 
     async def _close(self) -> None:
         if self._services.nodes.affinity.is_unusable:

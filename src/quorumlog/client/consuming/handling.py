@@ -72,6 +72,7 @@ class Handling:
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
         self._loops: list[_Loop] = []
+        self.batch_count = 0
         self.has_plain_list = False
         """The program has called ``values`` since its last read. Loops over those are not seen."""
 
@@ -84,6 +85,12 @@ class Handling:
         self._outer_error = sys.exception()
         if self._loops:
             self._loops = [loop for loop in self._loops if not loop.exit]
+
+    def note_block_end(self, *, is_stopped: bool) -> None:
+        """The ``with`` block ends without an exception. That finishes the values of an only batch,
+        or a job that takes one in each run would never advance."""
+        if self.batch_count == 1 and not is_stopped:
+            self.has_plain_list = False
 
     def new_list(self) -> list[Any]:
         """An empty list that notes how loops over it end."""

@@ -279,7 +279,8 @@ class MultiTopicConsumer(RecordSource[V]):
         self._commits_at_stop = False
         await self.open()
         for consumer in self._consumers.values():
-            consumer._skip_flushed_outputs()
+            consumer._outputs.skip_flushed()
+            consumer._outputs.trusts_callbacks &= records is None
         if records is None:
             return await self._commit_positions(self._positions(), rewind)
         offsets = offsets_after(records)

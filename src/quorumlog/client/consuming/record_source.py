@@ -120,6 +120,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         timeout_s: float | None = None,
         stop: asyncio.Event | None = None,
         grace_s: float = DEFAULT_RECORD_GRACE_S,
+        follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each record, and move the checkpoint past those that are finished.
@@ -127,10 +128,11 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         ``GroupConsumer.work`` describes the arguments. After the call, the position of each
         partition is its first unfinished record, also without a checkpoint.
         """
-        from quorumlog.client.consuming.work import CheckpointSource
+        from quorumlog.client.consuming.work import CheckpointSource, check_follow
         from quorumlog.handlers.drivers import work_in_tasks
         from quorumlog.handlers.options import RecordOptions
 
+        check_follow(follow, is_following=not self._is_bounded)
         options = RecordOptions(
             concurrency,
             retry_delay_s,

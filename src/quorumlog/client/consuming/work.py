@@ -25,6 +25,14 @@ _TOPIC_AND_PARTITION: Final = slice(5, 7)
 """The fields of a ``ConsumedRecord``. An index is faster than a name."""
 
 
+def check_follow(follow: bool | None, *, is_following: bool) -> None:
+    """A subscription gets ``follow`` in ``work``, but a consumer finds its end when it opens."""
+    if follow is not None and follow != is_following:
+        raise InvalidArgument(
+            f"pass `follow` when you create the consumer: `client.consumer(..., follow={follow})`"
+        )
+
+
 class TopicSource(Source):
     """What consumers with and without a group share: their cursor, and the dead-letter topic.
 

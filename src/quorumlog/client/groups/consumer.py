@@ -100,6 +100,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
+            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             await self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
@@ -123,7 +124,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch whose ``values()`` the program has taken is always in doubt.
+        A batch whose ``values()`` the program has taken is in doubt, unless it is the only batch of
+        a ``with`` block that ends without an exception or a stop.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
@@ -239,6 +241,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         timeout_s: float | None = None,
         stop: asyncio.Event | None = None,
         grace_s: float = DEFAULT_RECORD_GRACE_S,
+        follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each record, and commit those that are finished. Return after
@@ -260,12 +263,15 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
                 ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
             timeout_s: cancel a handler after this time, which is a failed attempt.
             grace_s: how long a stop or a rebalance waits for handlers. Then they are cancelled.
+            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
             log_messages: log the messages of all exceptions, although they may quote records.
         """
+        from quorumlog.client.consuming.work import check_follow
         from quorumlog.client.groups.work import GroupSource
         from quorumlog.handlers.drivers import work_in_tasks
         from quorumlog.handlers.options import RecordOptions
 
+        check_follow(follow, is_following=self._member.options.follow)
         options = RecordOptions(
             concurrency,
             retry_delay_s,
@@ -358,8 +364,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return await self._member.commit_offsets(offsets_after(records))
 
     def transaction(self) -> GroupTransaction:
-        """Begin outputs that are committed together with the positions. Needs
-        ``auto_commit_s=None``."""
+        """Begin outputs that are committed together with the positions. Outside of ``work``, it
+        needs ``auto_commit_s=None``."""
         return GroupTransaction(self._member)
 
 

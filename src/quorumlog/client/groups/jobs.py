@@ -181,9 +181,8 @@ class Delivery(KeepsFormerNames, Generic[V]):
 
     @contextmanager
     def _collecting_outputs(self) -> Iterator[None]:
-        """Surrounds the handler. Only what it may have produced then decides about this job."""
-        running = self._session.outputs.running_handlers
-        outputs = self._outputs = HandlerOutputs(trusts_callbacks=True, successors=running)
+        """Surrounds the handler. Only what it produces then decides about this job."""
+        outputs = self._outputs = HandlerOutputs(trusts_callbacks=True)
         token = current_outputs.set(outputs)
         try:
             yield
@@ -191,17 +190,6 @@ class Delivery(KeepsFormerNames, Generic[V]):
             outputs.is_open = False
             if current_outputs.get() is outputs:  # not if the garbage collector closes the handler
                 current_outputs.reset(token)
-
-    @contextmanager
-    def _running(self) -> Iterator[None]:
-        """Surrounds the handler in its own thread, within :meth:`_collecting_outputs`."""
-        running = self._session.outputs.running_handlers
-        outputs = cast(HandlerOutputs, self._outputs)
-        running[outputs] = None
-        try:
-            yield
-        finally:
-            del running[outputs]
 
     def _settle_soon(self, outcome: Outcome) -> Settlements:
         """Send the outcome without waiting. Only in the event loop of the client."""
@@ -258,11 +246,6 @@ class Job(Delivery[V]):
     """
 
     __slots__ = ()
-
-    @contextmanager
-    def _collecting_outputs(self) -> Iterator[None]:
-        with super()._collecting_outputs(), self._running():
-            yield
 
     async def accept(self) -> None:
         """The record is processed, and is not delivered again.

@@ -57,6 +57,7 @@ from quorumlog.client.groups.joining import (
 )
 from quorumlog.client.groups.missing_positions import Entries, MissingPositions
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.output_barrier import ConsumerOutputs
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.leases import AsyncLease
@@ -216,7 +217,7 @@ class Member(Generic[V]):
         self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
         self._ends: GroupEnds | None = None
         """Only without ``follow``."""
-        self._lost_outputs = 0
+        self._outputs = ConsumerOutputs(services.readers.outputs)
         """The outputs that the client had lost when this member joined."""
         self._tasks = Tasks()
         self._following: asyncio.Task[None] | None = None
@@ -271,7 +272,7 @@ class Member(Generic[V]):
             self._finder,
         )
         self._lease = lease
-        self._lost_outputs = self._services.readers.outputs.lost_count
+        self._outputs.skip_all()
         self._announced = layouts
         self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
         lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
@@ -813,10 +814,7 @@ class Member(Generic[V]):
         self.work = None
         self.mark_processed()
         self.known_generation = self.generation
-        self._lost_outputs = self._services.readers.outputs.lost_count
-
-    def _skip_flushed_outputs(self) -> None:
-        self._lost_outputs = self._services.readers.outputs.skip_flushed(self._lost_outputs)
+        self._outputs.skip_all()
 
     def rewind(self) -> None:
         """Continue at the positions that the group has."""
@@ -833,7 +831,7 @@ class Member(Generic[V]):
     ) -> dict[TopicPartition, int]:
         """Commit the positions after the records that were returned, together with ``outputs``."""
         await self.open()
-        self._skip_flushed_outputs()
+        self._outputs.skip_flushed()
         try:
             if self._lost or self._lease is None:
                 raise AssignmentLost(self.group)
@@ -853,9 +851,9 @@ class Member(Generic[V]):
         commits, which would pass the records that the program has not named."""
         for topic in offsets:
             self._check_topic(topic)
-        self.commits_automatically = False
+        self.commits_automatically = self._outputs.trusts_callbacks = False
         await self.open()
-        self._skip_flushed_outputs()
+        self._outputs.skip_flushed()
         if self._lost or self._lease is None:
             raise AssignmentLost(self.group)
         positions = {}
@@ -943,10 +941,8 @@ class Member(Generic[V]):
 
     async def _wait_for_outputs(self) -> None:
         """Raises the error of an output that was lost, whose input must be delivered again."""
-        outputs = self._services.readers.outputs
-        await outputs.settled()
-        if outputs.lost_count > self._lost_outputs and outputs.last_error is not None:
-            raise outputs.last_error
+        if (loss := await self._outputs.first_loss()) is not None:
+            raise loss
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:

@@ -18,7 +18,7 @@ class Outputs:
 
     def __init__(self, member: Member[Any]) -> None:
         """Use ``consumer.transaction``."""
-        if member.options.auto_commit_s is not None:
+        if member.options.auto_commit_s is not None and member.work is None:
             raise InvalidArgument(
                 "a consumer with transactions must have auto_commit_s=None: an automatic commit "
                 "would skip records whose outputs are not written"

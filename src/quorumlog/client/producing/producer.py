@@ -68,7 +68,7 @@ from quorumlog.errors import (
     RecordTooLarge,
     TimedOut,
 )
-from quorumlog.handlers.outputs import HandlerOutputs, RunningHandlers, current_outputs
+from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
@@ -256,7 +256,6 @@ class Producer(KeepsFormerNames, Generic[V]):
         """The futures that calls of ``send`` wait for. The barrier's weak set is slower."""
         self._shares_futures = False
         """Whether the library reads the futures of records too, for a thread or a span."""
-        self._running_handlers = services.outputs.running_handlers
         self._handler_outputs: dict[asyncio.Future[Any], FutureOutput] = {}
         """The unacknowledged records with futures that handlers have produced."""
 
@@ -359,7 +358,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._add_waiting(content, key, headers, partition, timestamp, future)
         else:
             self._buffer.size_bytes += len(record)
-            if outputs := current_outputs.get() or self._running_handlers:
+            if (outputs := current_outputs.get()) is not None:
                 self._attribute(future, outputs)
             self._add(record, key, partition, future)
         return future
@@ -400,7 +399,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._turn_thread != get_ident() or self._turn_forks != forks():
             self._begin_turn()
         self._buffer.size_bytes += len(record)
-        if outputs := current_outputs.get() or self._running_handlers:
+        if (outputs := current_outputs.get()) is not None:
             self._add(record, key, partition, self._attribute(on_delivery, outputs))
         else:
             self._add(record, key, partition, on_delivery)
@@ -695,6 +694,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
             self._losses.note_lost(without_callback, error)
             outputs.note_lost(without_callback, error, self)
+        if with_callback := len(batch.callbacks) - without_callback:
+            outputs.called_back.note_lost(with_callback, error, self)
         for future, record_count in batch.futures().items():
             failure = None
             if not self._is_watched(future):
@@ -809,13 +810,10 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._buffer.admit(place, len(record), add)
 
     def _attribute(
-        self,
-        receiver: "asyncio.Future[Any] | OnDelivery",
-        outputs: HandlerOutputs | RunningHandlers | None,
+        self, receiver: "asyncio.Future[Any] | OnDelivery", outputs: HandlerOutputs | None
     ) -> Receiver:
         """Make accepted records outputs of their handler, if any. Returns the receiver to use."""
-        outputs = outputs or self._running_handlers
-        if not outputs:
+        if outputs is None:
             return receiver
         if callable(receiver):
             callback = CallbackOutput(self, receiver)
