@@ -29,17 +29,18 @@ def test_a_job_fails_with_the_record_of_a_thread_that_has_its_context():
 
 
 @on_nodes(1)
-async def test_an_unrelated_failure_costs_a_loop_no_attempt(cluster, client):
+async def test_a_job_whose_output_is_always_refused_uses_up_its_attempts(cluster, client):
     await fill(client, "in", 1, 1)
     await client.fence("in", 0, 2)
     producer = client.producer("in", fencing_token=1)
-    async with client.queue("in", "q", max_attempts=1) as queue:
+    async with client.queue("in", "q", max_attempts=3) as queue:
         for _ in range(3):
             job = await queue.get(10)
-            await producer.produce(b"metric")
+            await producer.produce(b"output")
             with pytest.raises(AssignmentLost):
                 await job.accept()
-        await (await queue.get(10)).accept()
+        with pytest.raises(TimeoutError):
+            await queue.get(10)
     producer.abort()
 
 

@@ -42,8 +42,8 @@ handlers leave the records to other processes, and fast ones do not wait for the
 _UNUSED_S: Final = 1.0
 """Records that no handler has begun after this time are given back."""
 _LOST_OUTPUT_DELAYS_MS: Final = (1000, 5000)
-"""Jobs whose outputs were lost come back at random times in this range, so that the output that has
-failed a batch does not use up the attempts of the others."""
+"""Jobs that were released for one lost output come back at random times in this range, so that the
+job that has caused the loss does not use up the attempts of the others."""
 
 JobOutputs = HandlerOutputs | OutputsSince
 
@@ -251,9 +251,7 @@ class Session:
             )
             if outputs in call.losses:
                 for offset in offsets:
-                    instead = self._after_lost_output(
-                        partition, offset, outputs, call.losses[outputs]
-                    )
+                    instead = self._after_lost_output(partition, offset, call.losses[outputs])
                     add(offsets=[offset], **instead._asdict())
             else:
                 add(offsets=offsets, **outcome._asdict())
@@ -265,13 +263,10 @@ class Session:
                 name = pb.Settlement.Outcome.Name(each.outcome).lower()
                 self._metrics.settled(self.group, name, len(each.offsets))
 
-    def _after_lost_output(
-        self, partition: int, offset: int, outputs: JobOutputs | None, loss: BaseException
-    ) -> Outcome:
+    def _after_lost_output(self, partition: int, offset: int, loss: BaseException) -> Outcome:
         reason = f"a produced record was not stored: {loss}"
         _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
-        # Without a handler, the record may have nothing to do with this job.
-        if isinstance(outputs, OutputsSince) or is_cluster_failure(loss):
+        if is_cluster_failure(loss):
             return GIVEN_BACK
         delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
         return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])
