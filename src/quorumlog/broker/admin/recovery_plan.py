@@ -18,6 +18,8 @@ from quorumlog.protocol.topic_config import UNSET
 from quorumlog.protocol.workers import machine_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.generations import MAX_NUMBER, Generation, Loss, is_left_behind
+from quorumlog.replication.core.members import Members
+from quorumlog.replication.core.quorum import Tally, Vote, tally
 from quorumlog.types import NodeId
 
 
@@ -163,12 +165,14 @@ def _can_have_leader(partition: PartitionInfo, copies: Mapping[NodeId, Copy]) ->
         if candidate.is_recovering or is_old:
             continue
         votes = {
-            node
+            node: Vote.WEAK if copy.is_recovering else Vote.GRANTED
             for node, copy in copies.items()
-            if not copy.is_recovering and _end_of(copy) <= _end_of(candidate)
+            if _end_of(copy) <= _end_of(candidate)
         }
-        wins = all(2 * len(votes & voters) > len(voters) for voters in _electorates(candidate))
-        if wins or candidate.is_leader:
+        members = Members(
+            tuple(map(NodeId, candidate.voters)), outgoing=tuple(map(NodeId, candidate.outgoing))
+        )
+        if candidate.is_leader or tally(members, votes) is Tally.WON:
             return True
     return False
 
