@@ -157,6 +157,8 @@ class AdminService:
         """Return a topic with the state of each replica, for which all nodes are asked. With
         ``request.usage``, they are also asked for its size and rates."""
         topic = self._broker.metadata.topic(request.name)
+        if request.brief:
+            return topic_message(self._broker, topic)
         groups = [partition.group for partition in topic.partitions]
         usage: Mapping[NodeId, Usage] = {}
         if request.usage:

@@ -22,6 +22,7 @@ from collections.abc import (
     Awaitable,
     Callable,
     Hashable,
+    Sequence,
 )
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -56,6 +57,7 @@ from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
     ConditionFailed,
+    HistoryLost,
     InvalidArgument,
     InvalidBatch,
     QuorumlogError,
@@ -79,6 +81,7 @@ if TYPE_CHECKING:
     from quorumlog.api.reading.tail_readings import TailMessage, TailReadings
 
 _REFUSALS: Final = (
+    HistoryLost,
     InvalidArgument,
     InvalidBatch,
     RecordIdReused,
@@ -92,12 +95,20 @@ _SERVICE: Final = "/quorumlog.v1.Log/"
 _URGENT_PARTITIONS: Final = 32
 """A request for the offsets or checkpoints of more partitions is work that can wait."""
 
+_MAX_SEEN_OFFSETS: Final = 1000
+"""An event store sends one for each billion events, and for each recovery."""
+
 _RECREATION_CHECKS: Final = 20
 _RECREATION_CHECK_S: Final = 0.1
 """How often, and at which interval, the metadata is checked for a new topic with the name of a
 deleted one."""
 
 
+_KeyedRequest = (
+    quorumlog_pb2.AppendKeyedRequest
+    | quorumlog_pb2.AppendKeyedGroupRequest
+    | quorumlog_pb2.ReadKeyRequest
+)
 _Listed = TypeVar("_Listed", quorumlog_pb2.ListOffsetsResponse, quorumlog_pb2.Notes)
 
 
@@ -443,6 +454,11 @@ class LogService:
         error when it sends the append alone.
         """
         appends = joinable_appends(request, self._limits, self._broker.incarnation)
+        try:
+            for append in request.appends[:]:
+                self._check_not_lost(request, append.seen_offsets)
+        except (HistoryLost, InvalidArgument):
+            appends = None  # the others may be from other event stores
         if appends is not None:
             token = request.appends[0].batch.fencing_token
             topic_id = TopicId(request.topic_id)
@@ -480,6 +496,7 @@ class LogService:
         batch = request.batch
         if batch.producer_id:
             raise InvalidArgument("AppendKeyed takes ids of records, not of a producer")
+        self._check_not_lost(target, request.seen_offsets)
         try:
             ack = await self._broker.append_keyed(
                 target.topic,
@@ -505,9 +522,19 @@ class LogService:
             incarnation=self._broker.incarnation,
         )
 
+    def _check_not_lost(self, target: _KeyedRequest, seen_offsets: Sequence[int]) -> None:
+        if len(seen_offsets) > _MAX_SEEN_OFFSETS:
+            raise InvalidArgument(
+                f"a request may have {_MAX_SEEN_OFFSETS} seen_offsets, not {len(seen_offsets)}"
+            )
+        if seen_offsets:
+            led = self._broker.led(target.topic, target.partition, TopicId(target.topic_id))
+            led.check_not_lost(seen_offsets)
+
     async def ReadKey(
         self, request: quorumlog_pb2.ReadKeyRequest, caller: Caller
     ) -> quorumlog_pb2.ReadKeyResponse:
+        self._check_not_lost(request, request.seen_offsets)
         first = MAX_VERSION if request.reverse else 0
         page = await self._broker.read_key(
             request.topic,

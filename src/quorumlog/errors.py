@@ -425,6 +425,8 @@ class HistoryLost(QuorumlogError):
     """A reader of events cannot continue at ``position``, because the events before it are lost.
 
     A recovery or a repair has given up the positions ``[start, end)``. New events begin at ``end``.
+    An event store that has seen a lost event also raises it in reads of streams and in conditional
+    appends, until it is opened again.
     """
 
     reason = "HISTORY_LOST"

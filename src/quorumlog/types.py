@@ -63,6 +63,9 @@ MAX_BATCH_BYTES = 4 * 1024 * 1024
 MAX_MESSAGE_BYTES = 16 * 1024 * 1024
 """Limit of a gRPC message, which can contain several batches."""
 
+LOSS_STEP: Final = 1_000_000_000
+"""After a loss, a topic continues at a multiple of this offset, which people recognise."""
+
 LOSS_JUMP: Final = 100_000_000
 """A recovery skips more offsets than this, and so does a repair after the loss of a log's end."""
 

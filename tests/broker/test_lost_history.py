@@ -12,13 +12,13 @@ from random import Random
 import pytest
 
 from quorumlog import (
+    ABSENT,
     AsyncClient,
     ComparisonFailed,
     HistoryLost,
     LockLost,
     RevisionCompacted,
     StaleFencingToken,
-    WrongExpectedVersion,
 )
 from quorumlog.client.events import topic_log
 from quorumlog.eventstore import Event, NewEvent
@@ -197,22 +197,54 @@ def test_a_reader_whose_fetches_end_within_the_gap_passes_it(monkeypatch):
     run(scenario)
 
 
-def test_versions_are_rolled_back_and_cached_aggregates_notice():
-    def add(total, event):
-        return total + event.data
+def add(total, event):
+    return total + event.data
 
+
+@pytest.mark.parametrize("way", ["append", "load", "aggregate", "read_all", "subscribe"])
+def test_a_store_that_has_seen_a_lost_version_stops_until_it_is_opened_again(way):
     async def scenario(cluster, client):
-        store = await doomed_store(client)
-        writer, reader = (client.event_store("shop").aggregates(int, add) for _ in range(2))
+        def pay(store, **options):
+            return store.append("a", NewEvent(2, "paid"), **options)
+
+        innocent, stale = await doomed_store(client), client.event_store("shop")
+        totals = stale.aggregates(int, add)
         async with losing(cluster):
-            lost = await writer.execute("a", lambda _: NewEvent(100, "paid"))
-            assert (await reader.load("a")).state == 101
-        with pytest.raises(WrongExpectedVersion):
-            await store.append("a", NewEvent(2, "paid"), expected=lost.version)
-        await store.append("a", NewEvent(2, "paid"))
-        loaded = await reader.load("a")
-        assert (loaded.state, loaded.version) == (3, lost.version)
-        assert (await writer.execute("a", lambda total: NewEvent(total, "paid"))).state == 6
+            writer = stale if way == "append" else client.event_store("shop")
+            lost = await writer.append("a", NewEvent(100, "paid"))
+            if way == "load":
+                await stale.load("a")
+            elif way == "aggregate":
+                await totals.load("a")
+            elif way != "append":
+                assert await next_data(getattr(stale, way)(1)) == 100
+        assert (await pay(stale)).version == lost.version
+        *refusals, accepted = await asyncio.gather(
+            pay(stale, expected=lost.version),
+            stale.delete("a", expected=lost.version),
+            anext(stale.read("a", lost.version + 1)),
+            totals.execute("a", lambda total: NewEvent(total, "paid"), expected=lost.version),
+            innocent.append("b", NewEvent(2, "paid"), expected=ABSENT),
+            return_exceptions=True,
+        )
+        assert {type(each) for each in refusals} == {HistoryLost}
+        assert "open the store" in str(refusals[0])
+        assert accepted.version == 0
+        reopened = client.event_store("shop")
+        assert (await reopened.aggregates(int, add).load("a")).state == 3
+        await pay(reopened, expected=(await reopened.load("a")).version)
+
+    run(scenario)
+
+
+def test_a_silent_replica_does_not_delay_the_opening_of_a_store():
+    async def scenario(cluster, client):
+        await doomed_store(client)
+        leader = cluster.leader(cluster.metadata.partition("shop", 0).group).node_id
+        silent = next(name for name in DOOMED if name != leader)
+        cluster.cut([silent], [name for name in cluster.names if name != silent])
+        async with asyncio.timeout(0.5):
+            assert len(await client.event_store("shop").load("a")) == 1
 
     run(scenario)
 

@@ -29,7 +29,6 @@ CLIENT_ERRORS = (
     errors.ProjectionReplaced,
     errors.ProjectionFailed,
     errors.ForeignReadModel,
-    errors.HistoryLost,
 )
 """Errors that nodes do not send as a status."""
 

@@ -30,8 +30,12 @@ _NO_NEW_CODECS = "Below level 0.4, no batch has a codec that depends on it."
 _NO_USAGE = "The response has no size and no rates, which means unknown."
 _ONE_PAGE = "The response has everything, and names no further page."
 _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no node reads it."
+_NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
 
 HARMLESS = {
+    "quorumlog.v1.AppendKeyedRequest.seen_offsets": _NO_LOSSES,
+    "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,
+    "quorumlog.v1.DescribeTopicRequest.brief": "The response has more, and may take longer.",
     "quorumlog.v1.PartitionRecovery.records_loss": _OF_THE_PLAN,
     "quorumlog.v1.PartitionRecovery.removed_retention_records": _OF_THE_PLAN,
     "quorumlog.v1.AlterTopicRequest.topic_id": _NO_TOPIC_IDS,

@@ -64,6 +64,7 @@ from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
+    LOSS_STEP,
     MAX_GROUPED_APPENDS,
     MAX_VERSION,
     PAGE_BYTES,
@@ -108,6 +109,28 @@ class RecordPage(NamedTuple):
     next_count: int = 0
 
 
+class SeenOffsets:
+    """A few offsets of one partition, of which one is lost if any seen record is.
+
+    Versions are given out again after a recovery, but offsets are not. So the requests that rely on
+    versions carry these offsets, and the leader checks them.
+
+    A loss reaches from some offset to a multiple of ``LOSS_STEP``, so the highest offset between
+    two multiples stands for the others. The highest of all would not do: it may be of a new record.
+    """
+
+    def __init__(self) -> None:
+        self._highest: dict[int, int] = {}
+
+    def add(self, offset: int) -> None:
+        step = offset // LOSS_STEP
+        if offset > self._highest.get(step, -1):
+            self._highest[step] = offset
+
+    def highest(self) -> list[int]:
+        return list(self._highest.values())
+
+
 class KeyedCalls:
     """The appends, reads and listings by key of one client."""
 
@@ -120,12 +143,17 @@ class KeyedCalls:
         """The doubts of appends that ended without a result, by topic, partition, topic id and
         record id. If the program repeats such an append, the new call continues with its doubt."""
         self._partition: int | None = None
+        self._seen: SeenOffsets | None = None
 
-    def in_partition(self, partition: int) -> "KeyedCalls":
+    def in_partition(self, partition: int, seen: SeenOffsets | None = None) -> "KeyedCalls":
         """Return a copy that looks for every key in ``partition``, however many partitions the
-        topic has. Event stores use it. The copy shares its doubts and calls with this object."""
+        topic has. Event stores use it. The copy shares its doubts and calls with this object.
+
+        With ``seen``, its reads and conditional appends raise HistoryLost once a record that it has
+        read or appended is lost."""
         calls = copy(self)
         calls._partition = partition
+        calls._seen = seen
         return calls
 
     async def append(
@@ -155,6 +183,8 @@ class KeyedCalls:
                 request.expected_end = expected_end
             if checkpoint is not None:
                 request.checkpoint.CopyFrom(_move_message(checkpoint))
+            if conditions and self._seen is not None:
+                request.seen_offsets.extend(self._seen.highest())
             if partition is None:
                 keys = {*conditions, *(each.key for each in data if each.key is not None)}
                 send = partial(self._send, request, record_id)
@@ -165,6 +195,8 @@ class KeyedCalls:
             if _is_refusal(response):
                 raise _refusal(request, response, conditions)
             span.set_position(partition, response.base_offset)
+        if self._seen is not None:
+            self._seen.add(response.base_offset + len(data) - 1)
         appended = Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
@@ -290,6 +322,8 @@ class KeyedCalls:
             max_records=max_records or _FIRST_PAGE,
             min_offset=min_offset,
         )
+        if self._seen is not None:
+            request.seen_offsets.extend(self._seen.highest())
         call = partial(self._call, "ReadKey", request, pb.ReadKeyResponse)
         try:
             response = await self._at_keys(topic, {key}, topic_id, call)
@@ -303,6 +337,8 @@ class KeyedCalls:
             decoded(each.record, each.offset, each.timestamp_ms, each.version)
             for each in response.records[:]
         ]
+        if records and self._seen is not None:
+            self._seen.add(records[0 if reverse else -1].offset)
         if not response.has_more or not records:
             return RecordPage(records, None)
         next_version = records[-1].version + (-1 if reverse else 1)

@@ -2,6 +2,7 @@
 
 import weakref
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from eventsourcing.dcb.api import DCBRecorder
@@ -57,7 +58,10 @@ class QuorumlogFactory(
     def aggregate_recorder(self, purpose: str = "events") -> AggregateRecorder:
         if purpose == "events":
             return self._recorder(QuorumlogAggregateRecorder, purpose)
-        return self._recorder(QuorumlogSnapshotRecorder, purpose)
+        events = None
+        if purpose == "snapshots" and self._place.records_losses:
+            events = self._recorder(QuorumlogAggregateRecorder, "events")
+        return self._recorder(partial(QuorumlogSnapshotRecorder, _events=events), purpose)
 
     def application_recorder(self) -> ApplicationRecorder:
         chosen = self._chosen(self.APPLICATION_RECORDER_TOPIC, QuorumlogApplicationRecorder)

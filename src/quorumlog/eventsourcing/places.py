@@ -23,10 +23,12 @@ class Place(NamedTuple):
         name: two places with the same name have the same logs.
         open: opens the log with this name. It is created if it does not exist. With a compaction,
             it need not keep the older records of a key.
+        records_losses: its logs know which records a recovery or a repair has given up.
     """
 
     name: str
     open: Callable[[str, Compaction | None], EventLog]
+    records_losses: bool = False
 
 
 def place_of(path: str | None, servers: str | None, environment: Mapping[str, str]) -> Place:
@@ -46,7 +48,7 @@ def place_of(path: str | None, servers: str | None, environment: Mapping[str, st
         name = servers if tls is None else f"{servers} as {tls.cert}"
         if token:
             name += f" with token {digest_of(token)[:16]}"
-        return Place(name, partial(_open_topic, servers, tls, token))
+        return Place(name, partial(_open_topic, servers, tls, token), records_losses=True)
     return Place(f"{_IN_MEMORY}{next(_NUMBERS)}", _open_in_memory)
 
 

@@ -99,6 +99,19 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
             self._streams.saw_newest(found[-1])
         return [stored_event(record, originator_id) for record in found]
 
+    def _has_lost(self, originator_id: UUID | str, snapshot: VersionedRecord) -> bool:
+        """Whether a recovery or a repair has given up the last event in ``snapshot``."""
+        losses = self._log._open_reader("latest").losses
+        if not losses:
+            return False
+        version = version_of(snapshot)
+        later = [*self._read(key_of(originator_id), version - 1, None, newest_first=True)]
+        if not later:
+            return True
+        event = later[-1]
+        is_new = event.offset >= losses[0].stop and event.timestamp_ms > snapshot.timestamp_ms
+        return is_new and version_of(event) == version
+
     def _read(
         self, key: bytes, gt: int | None, lte: int | None, *, newest_first: bool
     ) -> Iterator[VersionedRecord]:

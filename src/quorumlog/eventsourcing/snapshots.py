@@ -9,8 +9,9 @@ from eventsourcing.persistence import AggregateRecorder, IntegrityError, StoredE
 
 from quorumlog.eventsourcing.event_records import event_record, key_of, stored_event
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
+from quorumlog.eventsourcing.recorders import QuorumlogAggregateRecorder
 from quorumlog.eventstore.ports import EventLog
-from quorumlog.types import ABSENT
+from quorumlog.types import ABSENT, KeyState, VersionedRecord
 
 _DIGITS: Final = 19
 _MAX_VERSION: Final = 10**_DIGITS - 1
@@ -24,8 +25,16 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
     highest possible version and its version. The index lists the newest snapshot first.
     """
 
-    def __init__(self, log: EventLog, codec: str = "json") -> None:
-        """``codec`` names how the states of events are encoded, for other readers of the log."""
+    def __init__(
+        self,
+        log: EventLog,
+        codec: str = "json",
+        *,
+        _events: QuorumlogAggregateRecorder | None = None,
+    ) -> None:
+        """``codec`` names how the states of events are encoded, for other readers of the log.
+        Snapshots of events that ``_events`` has lost count as absent."""
+        self._events = _events
         self._log = log
         self._codec = codec.encode()
 
@@ -36,10 +45,13 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
             event_record(event, _key_of(event.originator_id, event.originator_version), self._codec)
             for event in stored_events
         ]
-        expected = {record.key: ABSENT for record in records}
-        if len(expected) < len(records):
+        if len({record.key for record in records}) < len(records):
             raise IntegrityError("two of the snapshots have the same version")
         with LIBRARY_ERRORS:
+            expected = {
+                record.key: self._replaceable(event.originator_id, record.key)
+                for event, record in zip(stored_events, records, strict=True)
+            }
             self._log.append_keyed([record.data for record in records], expected=expected)
 
     def select_events(
@@ -53,9 +65,17 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
     ) -> Sequence[StoredEvent]:
         with LIBRARY_ERRORS:
             keys = self._newest_first(originator_id, gt, lte)
-            found = [*islice(keys, limit)] if desc else [*keys][::-1][:limit]
-            records = [self._log.newest(key) for key in found]
-        return [stored_event(record, originator_id) for record in records if record is not None]
+            records = map(self._log.newest, keys if desc else [*keys][::-1])
+            valid = (each for each in records if each and not self._is_lost(originator_id, each))
+            return [stored_event(record, originator_id) for record in islice(valid, limit)]
+
+    def _is_lost(self, originator_id: UUID | str, snapshot: VersionedRecord) -> bool:
+        return self._events is not None and self._events._has_lost(originator_id, snapshot)
+
+    def _replaceable(self, originator_id: UUID | str, key: bytes) -> int | KeyState:
+        """What a new snapshot expects of its key: no record, or a snapshot of lost events."""
+        known = self._log.newest(key)
+        return known.version if known and self._is_lost(originator_id, known) else ABSENT
 
     def _newest_first(
         self, originator_id: UUID | str, gt: int | None, lte: int | None

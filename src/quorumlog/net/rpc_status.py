@@ -24,6 +24,7 @@ from quorumlog.errors import (
     Corrupt,
     DiskFull,
     DuplicateSequence,
+    HistoryLost,
     IdentityError,
     IndexOutOfRange,
     InvalidArgument,
@@ -68,6 +69,7 @@ STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
     # This code also has the right meaning for clients that do not read the details.
     OutcomeUnknown: grpc.StatusCode.UNKNOWN,
     StaleFencingToken: grpc.StatusCode.FAILED_PRECONDITION,
+    HistoryLost: grpc.StatusCode.FAILED_PRECONDITION,
     Conflict: grpc.StatusCode.FAILED_PRECONDITION,
     SequenceError: grpc.StatusCode.FAILED_PRECONDITION,
     OutOfOrderSequence: grpc.StatusCode.ABORTED,

@@ -116,6 +116,49 @@ def test_a_follower_of_the_eventsourcing_library_stops(tmp_path, views):
             recorder.subscribe(gt=1)
 
 
+def test_a_stored_snapshot_of_a_lost_version_is_not_used(tmp_path):
+    def total_after(amount):
+        with connect(tmp_path) as client:
+            store = client.event_store("shop")
+            store.append("a", NewEvent(amount, "paid"))
+            totals = store.aggregates(
+                int, lambda total, event: total + event.data, snapshot_every=1
+            )
+            total = totals.load("a").state
+            assert len(client.list_topics()) == 2
+            return total
+
+    assert total_after(100) == 100
+    lose_all(tmp_path)
+    assert total_after(1) == 1
+
+
+async def test_the_eventsourcing_library_ignores_and_replaces_a_snapshot_of_lost_events(tmp_path):
+    persistence = pytest.importorskip("eventsourcing.persistence")
+    from quorumlog.eventsourcing.factory import QuorumlogFactory
+
+    def save(state):
+        stored = [persistence.StoredEvent("a", 1, "topic", state)]
+        with closing(QuorumlogFactory({"QUORUMLOG_SERVER": config.listen})) as factory:
+            events, snapshots = map(factory.aggregate_recorder, ("events", "snapshots"))
+            assert events.select_events("a") == snapshots.select_events("a") == []
+            events.insert_events(stored)
+            assert snapshots.select_events("a") == []
+            snapshots.insert_events(stored)
+            assert snapshots.select_events("a", desc=True, limit=1) == stored
+            with pytest.raises(persistence.IntegrityError):
+                snapshots.insert_events(stored)
+
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=free_address(), gossip=free_address()
+    )
+    async with quorumlog.Node(config):
+        await asyncio.to_thread(save, b"lost")
+    await asyncio.to_thread(lose_all, tmp_path)
+    async with quorumlog.Node(config):
+        await asyncio.to_thread(save, b"new")
+
+
 async def test_a_lost_offset_continues_with_the_new_records_at_every_port(tmp_path, views):
     listen, gossip, http, kafka = (free_address() for _ in range(4))
     config = quorumlog.NodeConfig(

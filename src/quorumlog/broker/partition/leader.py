@@ -1,7 +1,7 @@
 """The partitions that this node leads: appending to them, and their client state."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.broker.partition.client_state import (
@@ -24,6 +24,7 @@ from quorumlog.broker.partition.uploaded import stable_offset_of, start_of
 from quorumlog.broker.values import CheckpointAck
 from quorumlog.errors import (
     FailedOffset,
+    HistoryLost,
     InvalidArgument,
     NotLeader,
     OffsetOutOfRange,
@@ -36,7 +37,7 @@ from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import CheckpointMove, Offset, RaftGroupId
+from quorumlog.types import LOSS_STEP, CheckpointMove, Offset, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.format.transaction_end import TransactionEnd
@@ -126,6 +127,23 @@ class LedPartition:
         self.check_room_for(move.name)
         actual = self.machine.latest_client_state.checkpoints.get(move.name, move.start)
         return None if actual == move.start else FailedOffset(move.start, actual)
+
+    def check_not_lost(self, seen_offsets: Iterable[int]) -> None:
+        """Raise HistoryLost if a recovery or a repair has given up one of these offsets."""
+        if self.replica.log.end_offset < LOSS_STEP:
+            return
+        losses = self.machine.client_state.lost_offsets
+        for offset in seen_offsets:
+            for loss in losses:
+                if offset in loss:
+                    error = HistoryLost(offset + 1, loss.start, loss.stop)
+                    error.args = (
+                        f"this event store has seen the event at position {offset}, which a "
+                        "recovery or a repair has given up, so its versions may now be those of "
+                        "other events: restart the program, or open the store and load its "
+                        "streams again",
+                    )
+                    raise error
 
     def check_room_for(self, checkpoint: str) -> None:
         """Raise InvalidArgument if the checkpoint is new and the partition has too many."""

@@ -7,7 +7,6 @@ node then takes the Raft group over before it opens the replica, also after a re
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
@@ -20,10 +19,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.generations import Generation
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import NodeId, Offset, RaftGroupId, Term
-
-_OFFSET_STEP: Final = 1_000_000_000
-"""After a loss, a topic continues at a multiple of this offset, which people recognise."""
+from quorumlog.types import LOSS_STEP, NodeId, Offset, RaftGroupId, Term
 
 _log = get_logger(__name__)
 
@@ -101,11 +97,11 @@ def skip_lost_offsets(
         return
     # The log may have lost the gaps of earlier recoveries too. Each had fewer steps than the next,
     # so the product exceeds their sum.
-    end = max(log.end_offset // _OFFSET_STEP + steps, steps * (steps - 1)) * _OFFSET_STEP
+    end = max(log.end_offset // LOSS_STEP + steps, steps * (steps - 1)) * LOSS_STEP
     start = log.end_offset if lost_from is None else lost_from
     time_ms = log.last_timestamp_ms
     # Before the gaps, so that no crash leaves one that passes for compaction.
     loss = client_state_draft(SetCheckpoint(loss_checkpoint(start), Offset(end)))
     log.append([loss.stamp(log.next_index, term, log.end_offset, time_ms)])
-    while count := min(end - log.end_offset, _OFFSET_STEP):
+    while count := min(end - log.end_offset, LOSS_STEP):
         log.append([gap_batch(log.next_index, 1, log.end_offset, count, term, time_ms)])

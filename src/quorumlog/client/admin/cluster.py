@@ -375,11 +375,13 @@ class AdminClient:
         """
         return topic_info(await self._describe_topic(name, usage=usage))
 
-    async def _describe_topic(self, name: str, *, usage: bool) -> pb.Topic:
+    async def _describe_topic(
+        self, name: str, *, usage: bool = False, brief: bool = False
+    ) -> pb.Topic:
         describe = partial(
             self._nodes.call,
             ADMIN_SERVICE + "DescribeTopic",
-            pb.DescribeTopicRequest(name=name, usage=usage),
+            pb.DescribeTopicRequest(name=name, usage=usage, brief=brief),
             pb.Topic,
             self._request_timeout_s,
         )

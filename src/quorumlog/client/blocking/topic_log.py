@@ -43,6 +43,8 @@ class TopicLog(Handle):
     def _reopen(self, fresh: Self) -> None:
         if not self._log._closed.is_set():
             fresh._log._topic_id = self._log._topic_id
+            for offset in self._log._seen.highest():
+                fresh._log._seen.add(offset)
             super()._reopen(fresh)
 
     def _open_reader(

@@ -22,8 +22,8 @@ from quorumlog.client.arguments import names_offset
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.consuming.fetch_calls import FetchedPages, fetch_request, losses_in
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
-from quorumlog.client.keyed import EVENT_PARTITION
-from quorumlog.client.models import TopicInfo
+from quorumlog.client.keyed import EVENT_PARTITION, SeenOffsets
+from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.parts import ClientParts
 from quorumlog.errors import (
     Closed,
@@ -89,7 +89,8 @@ class AsyncTopicLog:
     ) -> None:
         self._may_create = may_create
         self._client = client
-        self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION)
+        self._seen = SeenOffsets()
+        self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION, self._seen)
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id: str | None = None
@@ -105,7 +106,7 @@ class AsyncTopicLog:
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
         topic_id = await self._open()
-        return await self._client._keyed_calls.append(
+        return await self._keyed.append(
             self._topic,
             records,
             conditions,
@@ -253,6 +254,7 @@ class AsyncTopicLog:
             offset,
             end_offset,
             losses,
+            self._seen,
             fetch_pages,
             join,
             self._closed,
@@ -276,7 +278,7 @@ class AsyncTopicLog:
 
     async def _find_or_create(self) -> str:
         try:
-            topic = await self._client.describe_topic(self._topic)
+            topic = topic_info(await self._client._describe_topic(self._topic, brief=True))
         except UnknownTopic as error:
             if not self._may_create:
                 # Its usual advice would create a topic that cannot hold an event store.
@@ -359,12 +361,14 @@ class TopicReader:
         start: int,
         end_offset: int,
         losses: Sequence[range],
+        seen: SeenOffsets,
         fetch_pages: _FetchPages,
         join: "Callable[[Collection[Selector]], Slot]",
         closed: asyncio.Event,
     ) -> None:
         self.end_offset = end_offset
         self.losses = losses
+        self._seen = seen
         self._place = _Place(start)
         self._client = client
         self._topic = topic
@@ -428,13 +432,23 @@ class TopicReader:
             await asyncio.gather(reading, closing, return_exceptions=True)
         if not reading.cancelled():
             records, self._place = reading.result()
-            if wait and not records:
+            if records:
+                self._note_seen()
+            elif wait:
                 raise TimedOut(f"the topic had no new records for {timeout_s} s")
             return records
         if wait:
             return ()
         # Not an empty result: that would mean the end of the log.
         raise Closed("the event store is closed")
+
+    def _note_seen(self) -> None:
+        """By the place, because taking the last record of a page would decode all of them."""
+        end = self.offset
+        for loss in reversed(self.losses):
+            if end == loss.stop:
+                end = loss.start
+        self._seen.add(end - 1)
 
     async def _read(self, place: _Place, wait_s: float) -> tuple[Sequence[VersionedRecord], _Place]:
         """The next records from ``place`` on, and the place after them. There are none if the log

@@ -127,7 +127,7 @@ class LeaderEpoch(_message.Message):
     def __init__(self, number: _Optional[int] = ..., end: _Optional[int] = ..., is_enforced: bool = ..., is_stale: bool = ...) -> None: ...
 
 class AppendKeyedRequest(_message.Message):
-    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint", "attempt")
+    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint", "attempt", "seen_offsets")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +136,7 @@ class AppendKeyedRequest(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    SEEN_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     batch: Batch
@@ -144,7 +145,8 @@ class AppendKeyedRequest(_message.Message):
     topic_id: int
     checkpoint: CheckpointMove
     attempt: Attempt
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
+    seen_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., seen_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CheckpointMove(_message.Message):
     __slots__ = ("name", "start", "end")
@@ -222,7 +224,7 @@ class AppendKeyedGroupResponse(_message.Message):
     def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., has_stream: bool = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
-    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset")
+    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset", "seen_offsets")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -231,6 +233,7 @@ class ReadKeyRequest(_message.Message):
     MAX_RECORDS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     MIN_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SEEN_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     key: bytes
@@ -239,7 +242,8 @@ class ReadKeyRequest(_message.Message):
     max_records: int
     topic_id: int
     min_offset: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ...) -> None: ...
+    seen_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ..., seen_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TruncateKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "before_version", "topic_id", "fencing_token")
@@ -780,12 +784,14 @@ class PurgeTopicResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class DescribeTopicRequest(_message.Message):
-    __slots__ = ("name", "usage")
+    __slots__ = ("name", "usage", "brief")
     NAME_FIELD_NUMBER: _ClassVar[int]
     USAGE_FIELD_NUMBER: _ClassVar[int]
+    BRIEF_FIELD_NUMBER: _ClassVar[int]
     name: str
     usage: bool
-    def __init__(self, name: _Optional[str] = ..., usage: bool = ...) -> None: ...
+    brief: bool
+    def __init__(self, name: _Optional[str] = ..., usage: bool = ..., brief: bool = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
     __slots__ = ("cursor", "usage", "deleted")
