@@ -65,6 +65,7 @@ from quorumlog.errors import (
     StaleFencingToken,
     Unavailable,
     UnknownTopic,
+    UnreviewedLoss,
     WrongExpectedOffset,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -86,6 +87,7 @@ _REFUSALS: Final = (
     InvalidBatch,
     RecordIdReused,
     StaleFencingToken,
+    UnreviewedLoss,
     WrongExpectedOffset,
 )
 """Errors that concern only one of the appends in an ``AppendKeyedGroup``."""

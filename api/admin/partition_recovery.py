@@ -59,6 +59,7 @@ def _message(metadata: MetadataState, step: Step) -> pb.PartitionRecovery:
         is_table=step.topic.config.table,
         down=[argument_for(metadata, node) for node in step.down],
         obstacle=step.obstacle,
+        sets_loss_guard=step.sets_loss_guard,
     )
     if step.node is not None and step.generation is not None:
         loss = step.generation.loss

@@ -19,6 +19,7 @@
     ├── PermissionDenied           has the principal, the operation and the resource
     │   └── Unauthenticated        the caller has no valid token or certificate
     ├── UnsafeChange               the change could lose records or a majority
+    │   └── UnreviewedLoss         the write relies on state that a recovery may have lost
     ├── UndecodableValue           a codec cannot decode a record: has the record
     ├── UndecodableEvent           the data of an event does not fit the class of its type
     ├── UnknownEventType           no class is registered for the type of an event
@@ -352,6 +353,13 @@ class UnsafeChange(QuorumlogError):
     do."""
 
     reason = "UNSAFE_CHANGE"
+
+
+class UnreviewedLoss(UnsafeChange):
+    """The write relies on state that a recovery may have lost, and the ``loss_guard`` of the topic
+    is still on. Nothing was written. The message says what an operator has to check."""
+
+    reason = "UNREVIEWED_LOSS"
 
 
 class UndecodableValue(QuorumlogError, ValueError):

@@ -19,6 +19,8 @@ from quorumlog import (
     LockLost,
     RevisionCompacted,
     StaleFencingToken,
+    TopicConfig,
+    UnreviewedLoss,
 )
 from quorumlog.client.events import topic_log
 from quorumlog.eventstore import Event, NewEvent
@@ -61,6 +63,15 @@ async def losing(cluster: LostMajority) -> AsyncIterator[None]:
 async def place(cluster: LostMajority, client: AsyncClient, topic: str, nodes: list[str]) -> None:
     await client.assign_replicas(topic, 0, nodes)
     await cluster.until(lambda: set(cluster.metadata.partition(topic, 0).replicas) == set(nodes))
+
+
+def guarded(topic: str):
+    return pytest.raises(UnreviewedLoss, match=f"topic alter {topic} --loss-guard off")
+
+
+async def lift_guard(client: AsyncClient, topic: str) -> None:
+    await client.alter_topic(topic, config={"loss_guard": False})
+    await asyncio.sleep(0.5)
 
 
 async def doomed_store(client: AsyncClient):
@@ -249,14 +260,25 @@ def test_a_silent_replica_does_not_delay_the_opening_of_a_store():
     run(scenario)
 
 
-def test_a_lost_fence_holds_again_once_its_holder_has_repeated_it():
+def test_a_writer_whose_fence_is_lost_cannot_write_again():
     async def scenario(cluster, client):
+        async def send(token):
+            async with client.producer(TOPIC, fencing_token=token) as producer:
+                await producer.send(b"token %d" % token)
+
         async with losing(cluster):
             await client.fence(TOPIC, 0, 2)
-        assert await client.fence(TOPIC, 0, 1) == 1
+        await client.alter_topic(TOPIC, config=TopicConfig())
+        with guarded(TOPIC):
+            await send(1)
+        with guarded(TOPIC):
+            await client.commit_checkpoint(TOPIC, "c", {0: 1}, fencing_token=1)
         await client.fence(TOPIC, 0, 2)
+        await lift_guard(client, TOPIC)
         with pytest.raises(StaleFencingToken):
-            await client.fence(TOPIC, 0, 1)
+            await send(1)
+        await send(2)
+        assert await cluster.values() == [*FIRST, b"token 2"]
 
     run(scenario)
 
@@ -279,8 +301,8 @@ def test_a_lost_revision_stops_a_watch_and_fails_a_comparison():
     run(scenario)
 
 
-@pytest.mark.parametrize("is_reset", [False, True])
-def test_a_group_that_has_lost_commits_repeats_its_outputs_unless_it_is_reset(is_reset):
+@pytest.mark.parametrize("doomed", [f"{GROUP_TABLE}g", "out"])
+def test_a_group_whose_commits_or_outputs_are_lost_stops_until_it_is_reset(doomed):
     async def scenario(cluster, client):
         async def copy():
             async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
@@ -292,15 +314,33 @@ def test_a_group_that_has_lost_commits_repeats_its_outputs_unless_it_is_reset(is
         for topic in "in", "out":
             await client.create_topic(topic, assignments=[SAFE])
         await copy()
-        await place(cluster, client, f"{GROUP_TABLE}g", DOOMED)
+        await place(cluster, client, f"{GROUP_TABLE}g", SAFE)
+        await place(cluster, client, doomed, DOOMED)
         async with losing(cluster):
             await cluster.produce(b"first", topic="in")
             await copy()
-        if is_reset:
-            await client.group("g").reset("in", len(await cluster.values("out")))
         await cluster.produce(b"second", topic="in")
+        with guarded(doomed):
+            await copy()
+        await client.group("g").reset("in", len(await cluster.values("out")))
+        await lift_guard(client, doomed)
         await copy()
-        assert await cluster.values("out") == [b"first"] * (1 if is_reset else 2) + [b"second"]
+        assert await cluster.values("out") == [b"first", b"second"]
+
+    run(scenario)
+
+
+def test_a_loss_guard_stops_a_worker_and_makes_no_dead_letter():
+    async def scenario(cluster, client):
+        async def handle(job):
+            await client.table("settings").lock("a").acquire()
+
+        await client.create_topic("settings", config={"table": True, "loss_guard": True})
+        with guarded("settings"):
+            async with asyncio.timeout(30), client.queue(TOPIC, group="q", max_attempts=1) as queue:
+                await queue.work(handle)
+        async with client.queue(TOPIC, group="q", max_attempts=1) as queue:
+            assert (await queue.get(10)).value == FIRST[0]
 
     run(scenario)
 
@@ -340,13 +380,19 @@ def test_the_loss_is_known_after_a_compaction():
     run(scenario)
 
 
-def test_a_lost_lock_is_free_and_its_holder_cannot_write():
+def test_a_lost_lock_is_not_granted_before_a_review_and_its_holder_cannot_write():
     async def scenario(cluster, client):
         await client.create_topic("settings", config={"table": True}, assignments=[DOOMED])
         table = client.table("settings")
         await table.put("key", b"kept")
         async with losing(cluster):
             lost = await table.lock("a", ttl_s=60).acquire()
+        assert lost.is_valid
+        with guarded("settings"):
+            await table.lock("a").acquire()
+        with guarded("settings"):
+            await table.put("key", b"stale", fencing_token=lost.token)
+        await lift_guard(client, "settings")
         async with table.lock("a", timeout_s=0) as held:
             assert held.token > lost.token
             with pytest.raises(LockLost):

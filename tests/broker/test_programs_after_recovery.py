@@ -138,6 +138,11 @@ def test_a_kafka_transaction_whose_end_is_lost_holds_nobody_back(recovered, vers
             await commit(producer, b"during")
             assert await producer.send(TOPIC, 0, b"open") == Code.NONE
         assert await producer.init() == Code.NONE
+        assert await producer.send(TOPIC, 0, b"refused") == Code.POLICY_VIOLATION
+        async with cluster.client() as client:
+            await client.alter_topic(recovered, config={"loss_guard": False})
+        await asyncio.sleep(0.5)
+        assert await producer.init() == Code.NONE
         await commit(producer, b"after")
         kept = [] if recovered == TOPIC else [b"across", b"across too", b"during"]
         while (values := await cluster.values())[-1] != b"after":

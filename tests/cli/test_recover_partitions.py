@@ -83,3 +83,16 @@ def test_the_plan_lists_what_is_affected(cluster, fields, note):
     assert re.search(note, invoke(cluster, *COMMAND).out)
     (step,) = json.loads(invoke(cluster, *COMMAND, "--json").out)["partitions"]
     assert any(re.search(note, each) for each in step["consequences"])
+
+
+def test_the_printed_command_turns_the_loss_guard_off(cluster):
+    def is_guarded():
+        return "loss_guard on" in invoke(cluster, "topic", "describe", "t").out
+
+    cluster.add_topic("t")
+    invoke(cluster, "topic", "alter", "t", "--loss-guard", "on")
+    assert is_guarded()
+    planning(cluster, pb.PartitionRecovery(topic="t", loss="newest", sets_loss_guard=True))
+    _, *arguments = invoke(cluster, *COMMAND, "--yes").out.split("`")[-2].split()
+    assert invoke(cluster, *arguments).code == 0
+    assert not is_guarded()

@@ -12,7 +12,7 @@ import quorumlog
 from quorumlog import AsyncClient, NodeConfig
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata import levels
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_4
+from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_6
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
@@ -64,27 +64,27 @@ async def start(stack, directory, initial_levels):
 async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that_joins(tmp_path):
     async with node_in(tmp_path / "a") as first, AsyncClient(first.address) as client:
         status = await client.cluster_status()
-        assert (status.feature_level, status.available_feature_level) == ("0.4", "0.4")
+        assert (status.feature_level, status.available_feature_level) == ("0.6", "0.6")
         async with node_in(tmp_path / "b", join=(first.gossip_address,)) as second:
             await until(lambda: second.broker.known_metadata.nodes())
             assert (format_of(first), format_of(second)) == (2, 2)
-            assert (mark_of(first), mark_of(second)) == (LEVEL_0_4, LEVEL_0_4)
+            assert (mark_of(first), mark_of(second)) == (LEVEL_0_6, LEVEL_0_6)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("level", "file_format"), [("0.2", 1), ("0.3", 2)])
+@pytest.mark.parametrize(("level", "file_format"), [("0.2", 1), ("0.3", 2), ("0.4", 2)])
 async def test_a_cluster_keeps_a_lower_level_until_it_is_raised(tmp_path, level, file_format):
     async with node_in(tmp_path, initial_feature_level=level):
         pass
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         status = await client.cluster_status()
-        assert (status.feature_level, status.available_feature_level) == (level, "0.4")
+        assert (status.feature_level, status.available_feature_level) == (level, "0.6")
         assert format_of(node) == file_format
-        assert mark_of(node) < LEVEL_0_4
-        assert [await client.raise_feature_level() for _ in range(2)] == ["0.4", "0.4"]
-        assert (format_of(node), mark_of(node)) == (2, LEVEL_0_4)
+        assert mark_of(node) < LEVEL_0_6
+        assert [await client.raise_feature_level() for _ in range(2)] == ["0.6", "0.6"]
+        assert (format_of(node), mark_of(node)) == (2, LEVEL_0_6)
     async with node_in(tmp_path, initial_feature_level=level) as node:
-        assert node.broker.metadata.level == LEVEL_0_4
+        assert node.broker.metadata.level == LEVEL_0_6
 
 
 async def test_a_raise_goes_as_far_as_the_releases_of_the_nodes_allow(tmp_path, monkeypatch):
@@ -106,7 +106,7 @@ async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_pa
         a, b, c = await start(stack, tmp_path, ["", "0.2", ""])
         client = await stack.enter_async_context(AsyncClient(a.address, b.address))
         await c.close()
-        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.4, but c does not"):
+        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.6, but c does not"):
             await client.raise_feature_level()
         assert [format_of(node) for node in (a, b, c)] == [1, 1, 1]
         assert a.broker.metadata.level == LEVEL_0_2
@@ -130,24 +130,24 @@ async def test_a_raise_names_a_node_that_is_silent(tmp_path, monkeypatch):
 
 async def is_raised(client):
     try:
-        return await client.raise_feature_level() == "0.4"
+        return await client.raise_feature_level() == "0.6"
     except UnsafeChange:  # the leader has not connected to the restarted node yet
         return False
 
 
 async def test_a_raise_that_was_interrupted_can_be_repeated(tmp_path):
     async with node_in(tmp_path, initial_feature_level="0.2") as node:
-        await node._bootstrap.require_level(LEVEL_0_4)
+        await node._bootstrap.require_level(LEVEL_0_6)
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         assert (await client.cluster_status()).feature_level == "0.2"
-        assert await client.raise_feature_level() == "0.4"
+        assert await client.raise_feature_level() == "0.6"
 
 
 @pytest.mark.parametrize("level", ["0.2", "0.3"])
 async def test_a_node_that_has_missed_the_raise_marks_its_directory(tmp_path, level):
     async with node_in(tmp_path, initial_feature_level=level) as node:
-        await node._controller._proposer.set_first_level(LEVEL_0_4)
-        await until(lambda: (format_of(node), mark_of(node)) == (2, LEVEL_0_4))
+        await node._controller._proposer.set_first_level(LEVEL_0_6)
+        await until(lambda: (format_of(node), mark_of(node)) == (2, LEVEL_0_6))
 
 
 async def test_the_leader_refuses_a_command_above_the_level_from_any_source(tmp_path, monkeypatch):
@@ -170,15 +170,15 @@ async def test_an_unknown_metadata_command_stops_the_node(tmp_path):
 
 
 def test_a_directory_of_a_higher_level_is_refused_and_not_changed(tmp_path):
-    (tmp_path / "node.json").write_text(text := '{"format": 9, "level": [0, 5]}')
-    with pytest.raises(UnusableDirectory, match=r"feature level 0\.5.*run release 0\.5 or later"):
+    (tmp_path / "node.json").write_text(text := '{"format": 9, "level": [0, 7]}')
+    with pytest.raises(UnusableDirectory, match=r"feature level 0\.7.*run release 0\.7 or later"):
         DataDirectory.open(SystemDisk(), str(tmp_path))
     assert (tmp_path / "node.json").read_text() == text
 
 
 @pytest.mark.parametrize("level", ["0.1", "0.5", "new"])
 def test_an_unknown_initial_level_is_refused(level):
-    with pytest.raises(ConfigError, match=rf"must be one of 0\.2, 0\.3, 0\.4, not '{level}'"):
+    with pytest.raises(ConfigError, match=rf"must be one of 0\.2, 0\.3, 0\.4, 0\.6, not '{level}'"):
         NodeConfig(initial_feature_level=level)
 
 

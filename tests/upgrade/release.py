@@ -25,8 +25,8 @@ RELEASES: Final = {
 DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
 """The releases to which a cluster can be downgraded."""
 
-REFUSALS: Final = {(0, 2): "format 2", (0, 3): "run release 0.4 or later"}
-"""What each of them says after the level was raised, unless it knows the newest level."""
+REFUSALS: Final = {(0, 2): "format 2", **dict.fromkeys(DOWNGRADES[1:], "run release 0.6 or later")}
+"""What each of them says after the level was raised."""
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]

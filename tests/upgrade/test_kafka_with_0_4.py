@@ -44,7 +44,9 @@ async def old_node(directory, listen, kafka, **variables):
 async def test_release_0_4_takes_packed_ids_for_expired_and_its_changes_win(tmp_path, monkeypatch):
     listen, kafka = free_address(), free_address()
     addresses = {"listen": listen, "gossip": free_address(), "kafka": kafka}
-    config = NodeConfig(name="a", data_dir=tmp_path / "data", **addresses)
+    config = NodeConfig(
+        name="a", data_dir=tmp_path / "data", initial_feature_level="0.4", **addresses
+    )
     monkeypatch.setattr(limits, "PACK_AFTER_MS", 0)
 
     async def pack(node):

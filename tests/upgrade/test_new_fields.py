@@ -33,6 +33,7 @@ _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no nod
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
 
 HARMLESS = {
+    "quorumlog.v1.PartitionRecovery.sets_loss_guard": _OF_THE_PLAN,
     "quorumlog.v1.AppendKeyedRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.DescribeTopicRequest.brief": "The response has more, and may take longer.",

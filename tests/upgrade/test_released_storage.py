@@ -103,7 +103,7 @@ def test_a_node(data, release, directory, capsys):
         assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
         assert client.cluster_status().feature_level == (
-            "0.4" if is_restored else level_of(release)
+            "0.6" if is_restored else level_of(release)
         )
         check_metadata(client)
         check_uploaded(client)
@@ -114,7 +114,7 @@ def test_a_node(data, release, directory, capsys):
         with client.event_store("accounts", types=TYPES) as store:
             check_account(store, data, "node")
 
-        assert client.raise_feature_level() == "0.4"
+        assert client.raise_feature_level() == "0.6"
         for topic, end in (("clicks", len(CLICKS)), ("expired", 3), ("changelog", 4)):
             with client.producer(topic) as producer:
                 assert producer.send(b"more", key=b"c").offset == end
@@ -229,6 +229,6 @@ def test_an_encrypted_node_with_two_workers(data):
         assert len({each.replicas for each in client.describe_topic("spread").partitions}) == 2
         send(client, "moved", b"more")
         assert values(client, "moved") == [b"kept", b"more"]
-        assert client.raise_feature_level() == "0.4"
+        assert client.raise_feature_level() == "0.6"
     marks = [json.loads(path.read_text())["level"] for path in node.data.rglob("node.json")]
     assert marks == [[0, 4], [0, 4]]

@@ -21,7 +21,6 @@ from quorumlog.broker.metadata.levels import (
     LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
-    NEWEST,
     check_level,
     raise_command,
 )
@@ -42,7 +41,7 @@ IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}
 and work as before (``tests/node/repair/test_lost_events.py``)."""
 
 NEEDS_LEVEL_0_6: set[str] = set()
-"""All else that release 0.5 does not know. The first entry needs that level to be added."""
+"""All else that release 0.5 does not know."""
 
 IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
 
@@ -127,7 +126,6 @@ def test_a_feature_level_guards_every_new_format():
     new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_5)
     new_names = set(stored_formats.names()) - names_of(RELEASE_0_5)
     assert new_versions | (new_names - IGNORED_BY_RELEASE_0_5) == NEEDS_LEVEL_0_6
-    assert not NEEDS_LEVEL_0_6 or NEWEST >= (0, 6)
 
 
 def random_command(rng, state):

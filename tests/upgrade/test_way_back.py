@@ -26,6 +26,7 @@ from upgrade.release import (
     RELEASE_0_2,
     RELEASE_0_3,
     RELEASES,
+    level_of,
     source_of,
 )
 
@@ -36,9 +37,7 @@ MARK = quorumlog.__version__[2]
 """What the programs below append when they run with this release."""
 
 with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
-with_the_same_level = pytest.mark.parametrize(
-    "earlier", [each for each in DOWNGRADES if each not in REFUSALS], ids=level_text
-)
+with_level_0_4 = pytest.mark.parametrize("earlier", [(0, 4), (0, 5)], ids=level_text)
 
 
 @pytest.fixture
@@ -132,7 +131,7 @@ def test_a_release_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_p
         forget_producer(node, number)
     quorumlog.back_up_node(node.data, tmp_path / "before")
     assert "quorumlog cluster raise-level" in succeed([node.listen], "cluster", "status")
-    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.4"}
+    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.6"}
     assert "raise-level" not in succeed([node.listen], "cluster", "status")
     quorumlog.back_up_node(node.data, tmp_path / "after")
     node.kill()
@@ -218,15 +217,15 @@ def test_release_0_3_runs_on_the_copy_of_a_directory_from_before_the_raise(new_n
         client.table("config").put("mode", b"slow")
 
 
-@with_the_same_level
+@with_level_0_4
 def test_a_release_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path, earlier):
-    node, from_node, from_cluster = new_node("a"), new_node("b"), new_node("c")
+    node = new_node("a", "--initial-feature-level", "0.4")
+    from_node, from_cluster = new_node("b"), new_node("c")
     restart(node)
     use(node, 0)
     forget_producer(node, 0)
     quorumlog.back_up_node(node.data, tmp_path / "node")
     succeed([node.listen], "cluster", "backup", str(tmp_path / "cluster"))
-    assert "raise-level" not in succeed([node.listen], "cluster", "status")
     node.kill()
     for restore in (
         ("restore", tmp_path / "node", from_node.data),
@@ -261,13 +260,14 @@ def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path)
     assert printed == [f"{MARK} 0.3\n", f"{MARK}3 0.3\n"]
     wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
     with quorumlog.connect(f"file:{tmp_path}") as client:
-        assert client.raise_feature_level() == "0.4"
+        assert client.raise_feature_level() == "0.6"
     assert REFUSALS[0, 3] in use_with(RELEASE_0_3).stderr
-    assert use_with(None).stdout == f"{MARK}3{MARK} 0.4\n"
+    assert use_with(None).stdout == f"{MARK}3{MARK} 0.6\n"
 
 
-@with_the_same_level
+@with_level_0_4
 def test_a_release_uses_a_new_shared_directory(tmp_path, earlier):
+    (tmp_path / SETTINGS_NAME).write_text('initial_feature_level = "0.4"')
     for release in (None, RELEASES[earlier], None):
         printed = run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path).stdout
         wait_for("the end of its process", lambda: not is_served(str(tmp_path)), 60)
@@ -288,7 +288,7 @@ def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
 @with_earlier_levels
 def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node, earlier):
     commit = RELEASES[earlier]
-    first = new_node("first", "--initial-feature-level", level_text(earlier))
+    first = new_node("first", "--initial-feature-level", level_of(level_text(earlier)))
     old = new_node("old", "--join", first.gossip)
     restart(first)
     restart(old, commit)
@@ -296,7 +296,7 @@ def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_
         with pytest.raises(UnsafeChange, match=f"old runs {level_text(earlier)}"):
             client.raise_feature_level()
         restart(old)
-        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.4")
+        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.6")
     # The metadata has no chance to learn of this before the raise.
     first.pause()
     old.kill()
@@ -311,14 +311,14 @@ def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_
         wait_for("the raise", lambda: is_raised(client), 60)
         late = new_node("late", "--join", first.gossip)
         late.start(settings_of(commit))
-        wait_for("the refusal", lambda: "has feature level 0.4" in late.last_output(), 90)
+        wait_for("the refusal", lambda: "has feature level 0.6" in late.last_output(), 90)
         assert {node.name for node in client.cluster_status().nodes} == {"first", "old"}
     restart(late)
 
 
 def is_raised(client):
     try:
-        return client.raise_feature_level() == "0.4"
+        return client.raise_feature_level() == "0.6"
     except UnsafeChange:
         return False
 

@@ -91,8 +91,9 @@ from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
 from quorumlog.ports import Membership, MemberState
-from quorumlog.protocol.advice import SLOW_COMMIT
+from quorumlog.protocol.advice import LOST_ENDS, LOST_FENCE, LOST_OUTPUTS, SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
+from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.workers import machine_of
@@ -154,7 +155,7 @@ class Broker:
         self._topics: dict[RaftGroupId, Topic] = {}
         """The topics of the groups that got records since the last change of the metadata."""
         self._metadata.on_change(lambda _: self._topics.clear())
-        self._client_state = ClientStateHandler(self.led)
+        self._client_state = ClientStateHandler(self.led, self._check_fence)
         self._key_indexes = controller.key_indexes
         self._produce_queues = ProduceQueues()
         self._keyed_records = KeyedRecordHandler(
@@ -350,8 +351,10 @@ class Broker:
 
     def check_takes_transactions(self, topic: str) -> None:
         """Raise InvalidArgument unless the topic accepts transactional batches. Raises
-        UnknownTopic."""
+        UnknownTopic and UnreviewedLoss."""
         self._check_level_for_transactions()
+        self._metadata.check_loss_guard(topic, LOST_OUTPUTS)
+        self._metadata.check_loss_guard(KAFKA_TRANSACTIONS, LOST_ENDS)
         config = self._metadata.topic(topic).config
         if config.key_index or config.table:
             raise InvalidArgument(
@@ -517,6 +520,9 @@ class Broker:
         if draft.flags:
             return led.append_in_transaction(draft, confirmation)
         return led.append(draft) if checkpoint is None else led.append_moving(draft, checkpoint)
+
+    def _check_fence(self, group: RaftGroupId) -> None:
+        self._metadata.check_loss_guard(self._metadata.topic_of(group).name, LOST_FENCE)
 
     def leader_epochs(
         self, topic: str, partition: int, topic_id: TopicId

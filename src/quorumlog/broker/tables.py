@@ -46,6 +46,7 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.advice import LOST_COMMITS, LOST_FENCE, LOST_LOCKS, LOST_OUTPUTS
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import (
     GROUP_TABLE,
@@ -317,7 +318,8 @@ class NodeTables:
             partition, self._known_metadata.cluster_id, self._host.report_damage
         )
         writers = Writers(_writer_of(self._node_id), self._reading_of)
-        server = TableServer(name, partition.group, log, self, self._clock, writers)
+        guard = partial(self._check_loss_guards, name)
+        server = TableServer(name, partition.group, log, self, self._clock, writers, guard)
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
             from quorumlog.broker.groups.assignor import Assignor
@@ -344,6 +346,18 @@ class NodeTables:
             log.watch(server.replica.log_changed)
         self._open[partition.group] = _Open(log, server, [*map(tasks.create_task, duties)])
         return server
+
+    def _check_loss_guards(self, table: str, command: pb.Command) -> None:
+        """Raise UnreviewedLoss if ``command`` relies on state that a recovery may have lost."""
+        check, transaction = self._known_metadata.check_loss_guard, command.transaction
+        if command.grant.lock:
+            check(table, LOST_LOCKS)
+        if transaction.fencing_token:
+            check(table, LOST_FENCE)
+        if transaction.parts:
+            check(table, LOST_COMMITS)
+            for part in transaction.parts[:]:
+                check(part.topic, LOST_OUTPUTS)
 
     def _arrival_of(
         self, name: str, raft_group: RaftGroupId, server: "TableServer"

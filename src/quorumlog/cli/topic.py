@@ -105,6 +105,13 @@ _SETTING_OPTIONS = (
         help="Refuse to delete the topic, also with --force.",
     ),
     click.option(
+        "--loss-guard",
+        type=bool,
+        metavar="on|off",
+        help="Refuse locks, fenced writes and transactions across partitions. A recovery that may "
+        "lose records turns it on.",
+    ),
+    click.option(
         "--cleanup",
         type=click.Choice(["delete", "compact", "scavenge"]),
         help=(

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from quorumlog.errors import (
     AssignmentLost,
     Closed,
+    HistoryLost,
     OutcomeUnknown,
     PermissionDenied,
     QuorumlogError,
@@ -13,6 +14,7 @@ from quorumlog.errors import (
     TopicRecreated,
     UndecodableEvent,
     UnknownTopic,
+    UnreviewedLoss,
 )
 from quorumlog.runtime.logger import error_text, text_of
 
@@ -47,7 +49,14 @@ def is_fatal(error: BaseException) -> bool:
         return True
     return not is_final(error) and any(
         isinstance(
-            each, Closed | StaleFencingToken | PermissionDenied | UnknownTopic | TopicRecreated
+            each,
+            Closed
+            | StaleFencingToken
+            | PermissionDenied
+            | UnknownTopic
+            | TopicRecreated
+            | HistoryLost
+            | UnreviewedLoss,
         )
         for each in _client_errors(error)
     )

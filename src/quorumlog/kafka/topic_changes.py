@@ -212,6 +212,7 @@ async def _make(call: Call, topic: Topic, change: Change) -> None:
         if call.node.broker.metadata.has_level(LEVEL_0_4):
             texts = kafka_edits_between({}, topic.kafka_settings)
             expected = asdict(topic.config) | {"kafka_settings": texts}
+            del expected["loss_guard"]  # release 0.5 refuses it, and no setting depends on it
             await call.client._alter_topic_from(topic.name, expected, change.native)
         else:
             await call.client.alter_topic(topic.name, config=change.with_policy(topic.config))

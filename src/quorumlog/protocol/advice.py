@@ -79,3 +79,16 @@ def advise_locally(error: Error) -> Error:
         message = message.removesuffix(_NAME_THE_KEY_FILE) + _NAME_THE_KEY_FILE
     error.args = (message,)
     return error
+
+
+# What the loss guard of a topic protects against. Each follows "a recovery may have lost".
+LOST_FENCE: Final = "a newer fencing token: stop the writers that were fenced"
+LOST_LOCKS: Final = "locks that are still in use: stop their holders or wait for their time to live"
+LOST_COMMITS: Final = (
+    "commits whose outputs remain and would be written twice: reset the group or the program to "
+    "match its outputs"
+)
+LOST_OUTPUTS: Final = (
+    "outputs of committed transactions: resend them or reset the group that wrote them"
+)
+LOST_ENDS: Final = "commits that have reached only some partitions: resend their missing records"

@@ -87,6 +87,9 @@ class TopicConfig(KeepsFormerNames):
         local_retention_bytes: the same for this size of the newest segments; -1: no limit.
         compression: ``producer``: store batches as they arrive. ``uncompressed``, ``gzip``,
             ``snappy``, ``lz4`` or ``zstd``: the leader converts each new batch to that.
+        loss_guard: locks, fenced writes and transactions across partitions raise
+            ``UnreviewedLoss``. A recovery that may lose records turns it on. To turn it off, pass
+            ``{"loss_guard": False}``: a whole ``TopicConfig`` leaves it on.
     """
 
     _former_names = ("changed_by", "of_new_topic")
@@ -107,6 +110,7 @@ class TopicConfig(KeepsFormerNames):
     local_retention_ms: int = field(default=UNSET, kw_only=True)
     local_retention_bytes: int = field(default=UNSET, kw_only=True)
     compression: str = field(default=AS_PRODUCED, kw_only=True)
+    loss_guard: bool = field(default=False, kw_only=True)
 
     @staticmethod
     def _of_new_topic(message: Message) -> "TopicConfig":
@@ -164,6 +168,7 @@ SETTINGS_BY_LEVEL: Final = {
     "tombstone_retention_ms max_tombstone_retention_ms table",
     (0, 3): "protected local_retention_ms local_retention_bytes",
     (0, 4): "compression kafka_settings",
+    (0, 6): "loss_guard",
 }
 """The fields of the messages that each feature level has added."""
 

@@ -16,7 +16,7 @@ Without a call, :meth:`TableServer.run` follows the log, and the leader expires 
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -36,6 +36,7 @@ from quorumlog.errors import (
     StorageError,
     TableFull,
     Unavailable,
+    UnreviewedLoss,
 )
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.ports import Clock
@@ -61,7 +62,15 @@ _log = get_logger(__name__)
 
 Outcome = pb.Result | QuorumlogError
 
-_REFUSALS: Final = (InvalidArgument, LeaseEnded, NotFound, Overloaded, StaleFencingToken, TableFull)
+_REFUSALS: Final = (
+    InvalidArgument,
+    LeaseEnded,
+    NotFound,
+    Overloaded,
+    StaleFencingToken,
+    TableFull,
+    UnreviewedLoss,
+)
 """Errors that concern one command of a call, and not the others."""
 
 _BATCH_BYTES: Final = 512 * 1024
@@ -109,9 +118,12 @@ class TableServer:
         targets: Targets,
         clock: Clock,
         writers: Writers = ONE_WRITER,
+        guard: Callable[[pb.Command], None] = lambda command: None,
     ) -> None:
         """``group`` is the number of the table, in a cluster that of its Raft group. It is unique
-        among the tables that can deliver to ``targets``, and larger for later ones."""
+        among the tables that can deliver to ``targets``, and larger for later ones. ``guard`` sees
+        each new command, and may raise UnreviewedLoss."""
+        self._guard = guard
         self._name = name
         self._log = log
         self._targets = targets
@@ -418,6 +430,7 @@ class TableServer:
                     return refusal
                 for part in command.transaction.parts[:]:
                     self._resolve(part)
+                self._guard(command)
             return self._commands.execute(changes, command)
         except MayBeForgotten:
             return forgotten_outcome()

@@ -130,7 +130,7 @@ class ReplicatedPartition:
 
     async def handler(self) -> ClientStateHandler:
         led = await self.led()
-        return ClientStateHandler(lambda topic, partition, topic_id: led)
+        return ClientStateHandler(lambda topic, partition, topic_id: led, lambda group: None)
 
     async def hand_over(self) -> None:
         led = await self.led()

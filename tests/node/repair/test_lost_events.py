@@ -190,7 +190,12 @@ with quorumlog.connect(sys.argv[1], exclusive=True) as client:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [RELEASE_0_4, RELEASE_0_5])
-def test_an_earlier_release_keeps_the_record_of_the_loss(tmp_path, views, release):
+def test_an_earlier_release_keeps_the_record_of_the_loss(tmp_path, release):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/quorumlog.toml").write_text('initial_feature_level = "0.4"')
+    with connect(tmp_path) as client:
+        client.event_store("shop").append("a", NewEvent(100, "paid"))
+    lose_all(tmp_path)
     command = [sys.executable, "-c", TRIM, f"file:{tmp_path}/data"]
     subprocess.run(command, env=os.environ | environment_of(release), check=True)
     with connect(tmp_path) as client:

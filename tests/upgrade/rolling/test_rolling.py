@@ -141,14 +141,11 @@ def roll(nodes, client, programs, earlier):
             rollout.stop(node, kill=node is nodes[1])
             rollout.start(node, release)
     assert client.cluster_status().feature_level == level_of(level_text(earlier))
-    assert client.raise_feature_level() == "0.4"
+    assert client.raise_feature_level() == "0.6"
     rollout.wait_for_progress()
 
     node = nodes[0]
     rollout.stop(node)
-    if earlier not in REFUSALS:
-        rollout.start(node, earlier)
-        return
     before = files_in(node.data)
     node.start(environment_of(RELEASES[earlier]))
     assert node.wait(_PATIENCE_S) > 0

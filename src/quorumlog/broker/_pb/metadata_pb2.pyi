@@ -25,7 +25,7 @@ class RegisterNode(_message.Message):
     def __init__(self, node: _Optional[_Union[Node, _Mapping]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "key_index", "cleanup", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes", "compression", "kafka_settings")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "key_index", "cleanup", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes", "compression", "kafka_settings", "loss_guard")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -43,6 +43,7 @@ class TopicConfig(_message.Message):
     LOCAL_RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
     COMPRESSION_FIELD_NUMBER: _ClassVar[int]
     KAFKA_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    LOSS_GUARD_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -60,7 +61,8 @@ class TopicConfig(_message.Message):
     local_retention_bytes: int
     compression: str
     kafka_settings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., key_index: bool = ..., cleanup: _Optional[str] = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ..., compression: _Optional[str] = ..., kafka_settings: _Optional[_Iterable[str]] = ...) -> None: ...
+    loss_guard: bool
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., key_index: bool = ..., cleanup: _Optional[str] = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ..., compression: _Optional[str] = ..., kafka_settings: _Optional[_Iterable[str]] = ..., loss_guard: bool = ...) -> None: ...
 
 class Assignment(_message.Message):
     __slots__ = ("nodes",)

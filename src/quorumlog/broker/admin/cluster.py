@@ -28,7 +28,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.level_raise import available_level, check_releases
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise_command
+from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVELS, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
     ClusterSettings,
@@ -292,7 +292,7 @@ class ClusterAdmin:
             level = available_level(metadata)
             if metadata.has_level(level):
                 # Here, because an old leader would only say that it does not know the level.
-                level = NEWEST
+                level = LEVELS[LEVELS.index(level) + 1]
                 check_releases(metadata, level)
             await apply_command(self._broker, raise_command(level))
         return metadata.level

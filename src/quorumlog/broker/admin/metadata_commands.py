@@ -75,17 +75,17 @@ def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None
 
 def _clear_defaults(command: metadata_pb2.Command, level: Level) -> None:
     """Remove the settings above ``level`` that have their defaults: clients may send all."""
-    settings: Message
-    defaults: TopicConfig | ClusterSettings = TopicConfig()
     match command.WhichOneof("command"):
         case "create_topic":
-            settings = command.create_topic.config
+            _clear_in(command.create_topic.config, TopicConfig(), level)
         case "alter_topic":
-            settings = command.alter_topic.config
+            _clear_in(command.alter_topic.config, TopicConfig(), level)
+            _clear_in(command.alter_topic.expected, TopicConfig(), level)
         case "set_cluster":
-            settings, defaults = command.set_cluster, ClusterSettings()
-        case _:
-            return
+            _clear_in(command.set_cluster, ClusterSettings(), level)
+
+
+def _clear_in(settings: Message, defaults: TopicConfig | ClusterSettings, level: Level) -> None:
     for field, value in settings.ListFields():
         is_above = level_of(settings.DESCRIPTOR.name, field.name) > level
         if is_above and value == getattr(defaults, field.name, None):

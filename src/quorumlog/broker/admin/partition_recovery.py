@@ -4,7 +4,8 @@ Any node can do it, and keeps no state (docs/design/failures.md):
 
 1. It asks all nodes for their copies, and plans (``recovery_plan.py``). The operator confirms.
 2. It plans again, and assigns each partition whose plan is unchanged to the node of its best copy.
-   A topic that loses records first loses its ``retention_records``.
+   A topic that loses records first gets its ``loss_guard``. Below feature level 0.6, it loses its
+   ``retention_records`` instead.
 3. It reports that move as complete, at the first index of a new generation. This is the commit
    point. Before it, the partition has no majority as before, and a new call begins again.
 
@@ -131,8 +132,8 @@ class PartitionRecovery:
     async def _commit(self, steps: Sequence[Step]) -> None:
         broker = self._broker
         for step in steps:
-            if step.removes_retention_records and self._unchanged(step) is not None:
-                await self._remove_retention_records(step.partition.group)
+            if self._unchanged(step) is not None:
+                await self._prepare_topic(step)
         assigned = [step for step in steps if self._unchanged(step) is not None]
         outcomes = await asyncio.gather(*map(self._assign, assigned), return_exceptions=True)
         report = metadata_pb2.ReplicasMoved()
@@ -158,19 +159,22 @@ class PartitionRecovery:
         is_same = partition is not None and partition.config_index == step.partition.config_index
         return partition if is_same else None
 
-    async def _remove_retention_records(self, group: RaftGroupId) -> None:
-        metadata = self._broker.metadata
-        topic = metadata.topic_of(group)
+    async def _prepare_topic(self, step: Step) -> None:
+        """Change the settings, unless that was done for another partition of the topic."""
+        topic = self._broker.metadata.topic_of(step.partition.group)
         limit = topic.config.retention_records
-        if limit == UNSET:
-            return  # for another of its partitions
-        message = metadata_pb2.AlterTopic(
-            name=topic.name,
-            config=metadata_pb2.TopicConfig(retention_records=UNSET),
-            first_group=metadata.first_group(topic.name, metadata.topic_id(topic.name)),
-        )
+        if step.sets_loss_guard and not topic.config.loss_guard:
+            await self._alter(topic.name, metadata_pb2.TopicConfig(loss_guard=True))
+            _log.warning("loss_guard_set", topic=topic.name)
+        elif step.removes_retention_records and limit != UNSET:
+            await self._alter(topic.name, metadata_pb2.TopicConfig(retention_records=UNSET))
+            _log.warning("retention_records_removed", topic=topic.name, retention_records=limit)
+
+    async def _alter(self, name: str, config: metadata_pb2.TopicConfig) -> None:
+        metadata = self._broker.metadata
+        first_group = metadata.first_group(name, metadata.topic_id(name))
+        message = metadata_pb2.AlterTopic(name=name, config=config, first_group=first_group)
         await apply_command(self._broker, metadata_pb2.Command(alter_topic=message))
-        _log.warning("retention_records_removed", topic=topic.name, retention_records=limit)
 
     async def _assign(self, step: Step) -> None:
         message = metadata_pb2.AssignReplicas(group=step.partition.group, wanted=[step.node or ""])

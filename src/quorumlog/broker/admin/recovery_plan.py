@@ -8,6 +8,7 @@ of a partition are its replicas and the targets of its moves.
 from collections.abc import Collection, Mapping, Sequence
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.broker.metadata.levels import LEVEL_0_6
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.takeovers import ordered_generation
@@ -32,6 +33,7 @@ class Step:
         node: the node that continues it.
         copy: the best copy, if there is one.
         obstacle: why it cannot be recovered now, with the way out. Then there is no ``generation``.
+        sets_loss_guard: records may be lost, and the feature level has that setting.
     """
 
     topic: Topic
@@ -41,11 +43,14 @@ class Step:
     copy: Copy | None = None
     generation: Generation | None = None
     obstacle: str = ""
+    sets_loss_guard: bool = False
 
     @property
     def removes_retention_records(self) -> bool:
         """With that limit, release 0.5 would reuse the lost offsets. Release 0.4 would count the
-        skipped ones, and delete the surviving records. Every feature level admits both."""
+        skipped ones, and delete the surviving records. The level of the guard excludes both."""
+        if self.sets_loss_guard:
+            return False
         config = self.topic.config
         is_lossy = self.generation is not None and self.generation.loss is not Loss.NOTHING
         return is_lossy and not config.table and config.retention_records != UNSET
@@ -95,7 +100,8 @@ class Planner:
         if obstacle := self._obstacle(topic, partition, node, generation):
             return Step(topic, partition, down, obstacle=obstacle)
         copy = None if node is None or loss is Loss.EVERYTHING else copies[node]
-        return Step(topic, partition, down, node, copy, generation)
+        is_guarded = loss is not Loss.NOTHING and self._metadata.has_level(LEVEL_0_6)
+        return Step(topic, partition, down, node, copy, generation, sets_loss_guard=is_guarded)
 
     def _unusable_holder(
         self, topic: Topic, partition: PartitionInfo, reported: Mapping[NodeId, Copy]

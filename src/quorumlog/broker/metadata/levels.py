@@ -25,8 +25,10 @@ LEVEL_0_2: Final = (0, 2)
 """A cluster has it as soon as every node runs release 0.2, which has no command to raise it."""
 LEVEL_0_3: Final = (0, 3)
 LEVEL_0_4: Final = (0, 4)
+LEVEL_0_6: Final = (0, 6)
+"""Release 0.5 has no level of its own."""
 
-LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4)
+LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4, LEVEL_0_6)
 NEWEST: Final = LEVELS[-1]
 
 SCAVENGE_IN_BUCKET: Final = "cleanup scavenge with object storage"

@@ -91,6 +91,7 @@ from quorumlog.errors import (
     TopicExists,
     TopicRecreated,
     UnknownTopic,
+    UnreviewedLoss,
     UnsafeChange,
 )
 from quorumlog.permissions.policy import Policy
@@ -113,6 +114,7 @@ from quorumlog.protocol.topic_id import (
     topic_id_of,
 )
 from quorumlog.protocol.workers import is_part_of, machine_of, machines_of
+from quorumlog.quoting import command_line
 from quorumlog.types import NodeId, RaftGroupId
 
 _GrowingCommand = metadata_pb2.CreateTopic | metadata_pb2.AlterTopic
@@ -219,6 +221,15 @@ class MetadataState:
     def topic_of(self, group: RaftGroupId) -> Topic:
         """The topic of ``group``, which must exist."""
         return self._partitions.topic_of(group)
+
+    def check_loss_guard(self, name: str, risk: str) -> None:
+        """Raise UnreviewedLoss if the topic exists and has its ``loss_guard`` on. ``risk`` says
+        what may be lost, and what to do about it."""
+        if self.has_topic(name) and self.topic(name).config.loss_guard:
+            command = command_line("quorumlog topic alter {} --loss-guard off", name)
+            raise UnreviewedLoss(
+                f"a recovery of {name!r} may have lost {risk}, then run `{command}`"
+            )
 
     def has_topic(self, name: str) -> bool:
         return name in self._partitions.topics

@@ -181,7 +181,9 @@ class ClientStateHandler:
     Commands enter the log in the order in which they are proposed. So a check against the newest
     proposed state is a check against the state just before the command's place in the log."""
 
-    def __init__(self, lead: Lead) -> None:
+    def __init__(self, lead: Lead, check_fence: Callable[[RaftGroupId], None]) -> None:
+        """``check_fence`` raises UnreviewedLoss if the partition may have lost its newest token."""
+        self._check_fence = check_fence
         self._lead = lead
 
     def admit(self, led: LedPartition, token: int) -> None:
@@ -193,11 +195,13 @@ class ClientStateHandler:
         Raises:
             StaleFencingToken: the partition has a newer token.
             InvalidArgument: ``token`` is out of range.
+            UnreviewedLoss: it may have had a newer one.
         """
         check_fencing_token(token)
         newest = led.machine.latest_client_state.fencing_token
         if token < newest:
             raise StaleFencingToken(token, newest)
+        self._check_fence(led.group)
         if token > newest:
             self._propose(led, RaiseFence(token))
 

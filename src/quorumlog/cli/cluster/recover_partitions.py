@@ -122,6 +122,16 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
         "transaction whose commit is lost there also loses its earlier records"
     )
     yield from _table_consequences(step.topic) if step.is_table else _topic_consequences(step)
+    if step.sets_loss_guard:
+        yield (
+            "locks, fenced writes and transactions across partitions are refused in these topics "
+            "until you have dealt with the consequences, and turn off their loss guard"
+        )
+    else:
+        yield (
+            "below feature level 0.6, locks, fenced writes and transactions continue without an "
+            "error: stop their programs first"
+        )
 
 
 def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
@@ -143,8 +153,9 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
         )
     if step.records_loss:
         yield (
-            "projections and subscriptions that have read lost events stop with an error, unless "
-            "their client or the leader is older than release 0.6: rebuild their read models"
+            "event stores, projections and subscriptions that have read lost events stop with an "
+            "error, unless their client or the leader is older than release 0.6: restart them, "
+            "and rebuild their read models"
         )
     else:
         yield (
@@ -180,7 +191,7 @@ def _table_consequences(table: str) -> Iterator[str]:
         )
     yield (
         "revisions and lock tokens jump ahead, watches stop with an error, and leases cannot be "
-        "renewed. A lock that was granted in the lost time is free at once: stop its holder first"
+        "renewed. A lock that was granted in the lost time is forgotten: stop its holder"
     )
 
 
@@ -208,6 +219,9 @@ def _outcome_lines(
             f"recovered {plural(len(recovered), 'partition')}; the cluster adds replicas by "
             "itself, and `quorumlog cluster status` shows what is left to do"
         )
+    for topic in sorted({step.topic for step in recovered if step.sets_loss_guard}):
+        command = command_line("quorumlog topic alter {} --loss-guard off", topic)
+        yield f"when you have dealt with the consequences for {topic}, run `{command}`"
 
 
 def _document(step: "PartitionRecovery", is_recovered: bool) -> dict[str, Any]:
@@ -220,6 +234,7 @@ def _document(step: "PartitionRecovery", is_recovered: bool) -> dict[str, Any]:
         "end_offset": step.end_offset,
         "last_write_ms": step.last_write_ms,
         "reuses_offsets": step.reuses_offsets,
+        "sets_loss_guard": step.sets_loss_guard,
         "consequences": [] if step.obstacle else list(_consequences(step)),
         "obstacle": step.obstacle or None,
         "recovered": is_recovered,

@@ -662,7 +662,11 @@ def _config_message(config: Config | None, **given: int | str | None) -> pb.Topi
         InvalidArgument: a setting does not exist, has two different values, or has a wrong type.
     """
     if isinstance(config, TopicConfig):
-        config = asdict(config)
+        settings = asdict(config)
+        if not config.loss_guard:
+            # A program that applies its settings at each start has not reviewed a loss.
+            del settings["loss_guard"]
+        config = settings
     if not isinstance(config, Mapping | None):
         kind = type(config).__name__
         raise InvalidArgument(f"config must be a TopicConfig or a dict of its fields, not {kind}")

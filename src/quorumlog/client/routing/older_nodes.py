@@ -27,7 +27,7 @@ from quorumlog.client.transport import (
 )
 from quorumlog.errors import NodeTooOld
 from quorumlog.protocol.releases import Level, level_text, release_of
-from quorumlog.protocol.topic_config import AS_PRODUCED, SETTINGS_BY_LEVEL, TopicConfig
+from quorumlog.protocol.topic_config import SETTINGS_BY_LEVEL, TopicConfig
 
 _RELEASED_CALLS: Final = {
     ((0, 1), ADMIN_SERVICE): (
@@ -101,6 +101,7 @@ _DEFAULTS: Final = {
     _ALTER_CLUSTER + "keep_deleted_s": 0,
 }
 """Programs may pass all settings. A release without a setting behaves as with its default."""
+_FIRST_STRICT_RELEASE: Final = (0, 3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,19 +133,30 @@ def need_of(request: Message) -> Need | None:
 
 
 def has_new_default(request: Message) -> bool:
-    """Whether ``request`` sets ``compression`` to its default. That is no need, but release 0.3
-    would refuse the field."""
-    config = getattr(request, "config", None)
-    return getattr(config, "compression", "") == AS_PRODUCED
+    """Whether ``request`` sets a newer topic setting to its default. That is no need, but a node
+    without the setting would refuse the field."""
+    return bool(_defaults_after(request, _FIRST_STRICT_RELEASE))
 
 
 def without_new_default(request: Message, version: str) -> Message:
     """Return ``request``, for which :func:`has_new_default` holds, for a node of ``version``."""
-    if release_of(version) >= FIELDS[_TOPIC_CONFIG + "compression"]:
-        return request
     changed: Any = deepcopy(request)
-    changed.config.ClearField("compression")
+    for name in _defaults_after(request, release_of(version)):
+        changed.config.ClearField(name)
     return cast(Message, changed)
+
+
+def _defaults_after(request: Message, release: Level) -> list[str]:
+    """The topic settings in ``request`` that are newer than ``release`` and have their defaults."""
+    config = getattr(request, "config", None)
+    if config is None:
+        return []
+    return [
+        field.name
+        for field, value in config.ListFields()
+        if FIELDS.get(field.full_name, release) > release
+        and value == _DEFAULTS.get(field.full_name)
+    ]
 
 
 def release_of_call(method: str) -> Level:

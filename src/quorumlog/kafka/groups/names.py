@@ -55,7 +55,7 @@ def group_code(error: QuorumlogError) -> Code:
         return error.code
     if isinstance(error, errors.PermissionDenied):
         return Code.GROUP_AUTHORIZATION_FAILED
-    if isinstance(error, errors.QuotaExceeded):
+    if isinstance(error, errors.QuotaExceeded | errors.UnreviewedLoss):
         return Code.POLICY_VIOLATION
     if isinstance(error, errors.TableFull):
         return Code.INVALID_COMMIT_OFFSET_SIZE

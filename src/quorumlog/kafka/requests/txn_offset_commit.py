@@ -34,7 +34,9 @@ from quorumlog.kafka.wire.messages.txn_offset_commit import (
     TxnOffsetCommitResponseTopic,
 )
 from quorumlog.permissions.rules import WRITE
+from quorumlog.protocol.advice import LOST_COMMITS
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import topic_of_table
 from quorumlog.protocol.transaction_keys import Producer
 
 _KNOWS_LOADING_FROM: Final = 2
@@ -52,6 +54,7 @@ async def _handle(call: Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommi
     commits = await calls.checked_commits(call, request, response)
     if commits:
         table, led = await _group(call, table, request)
+        call.node.broker.metadata.check_loss_guard(topic_of_table(table), LOST_COMMITS)
         with call.node.groups.using(led):
             await _store(call, request, table, led, commits)
     return response

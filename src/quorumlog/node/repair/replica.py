@@ -23,6 +23,7 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from typing import Final
 
+from quorumlog.broker.metadata.levels import LEVEL_0_6
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
@@ -251,7 +252,9 @@ class ReplicaRepair:
             found = self._node.partition_of(self._group)
             if found is None:
                 afterwards = "New records may get them again: reset the consumers that were further"
-            elif found[0].config.retention_records != UNSET:
+            elif (
+                found[0].config.retention_records != UNSET and self._node.identity.level < LEVEL_0_6
+            ):
                 afterwards += ". Remove retention_records before a downgrade to 0.4 or earlier"
         sentence = (
             f"give up the end of the log, whose length is unknown: {describe_loss(lost)} are "

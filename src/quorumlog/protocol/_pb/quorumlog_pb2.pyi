@@ -664,7 +664,7 @@ class Notes(_message.Message):
     def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ..., more: _Optional[_Mapping[int, Notes]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes", "compression", "kafka_settings")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes", "compression", "kafka_settings", "loss_guard")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -682,6 +682,7 @@ class TopicConfig(_message.Message):
     LOCAL_RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
     COMPRESSION_FIELD_NUMBER: _ClassVar[int]
     KAFKA_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    LOSS_GUARD_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -699,7 +700,8 @@ class TopicConfig(_message.Message):
     local_retention_bytes: int
     compression: str
     kafka_settings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ..., compression: _Optional[str] = ..., kafka_settings: _Optional[_Iterable[str]] = ...) -> None: ...
+    loss_guard: bool
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ..., compression: _Optional[str] = ..., kafka_settings: _Optional[_Iterable[str]] = ..., loss_guard: bool = ...) -> None: ...
 
 class Assignment(_message.Message):
     __slots__ = ("nodes",)
@@ -1350,7 +1352,7 @@ class RecoverPartitionsResponse(_message.Message):
     def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
 
 class PartitionRecovery(_message.Message):
-    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "removed_retention_records")
+    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "removed_retention_records", "sets_loss_guard")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     IS_TABLE_FIELD_NUMBER: _ClassVar[int]
@@ -1363,6 +1365,7 @@ class PartitionRecovery(_message.Message):
     REUSES_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_LOSS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_RETENTION_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    SETS_LOSS_GUARD_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     is_table: bool
@@ -1375,7 +1378,8 @@ class PartitionRecovery(_message.Message):
     reuses_offsets: bool
     records_loss: bool
     removed_retention_records: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., removed_retention_records: _Optional[int] = ...) -> None: ...
+    sets_loss_guard: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., removed_retention_records: _Optional[int] = ..., sets_loss_guard: bool = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "undo", "replicas")

@@ -169,6 +169,8 @@ async def _stage(calls: ClusterCalls, topic: Topic, new_name: str, replicas: int
     )
     if topic.config.compression == AS_PRODUCED:
         request.config.ClearField("compression")  # release 0.3 would refuse the field
+    if not topic.config.loss_guard:
+        request.config.ClearField("loss_guard")  # as release 0.5 would
     if calls.metadata.has_level(LEVEL_0_4):
         request.config.kafka_settings.extend(kafka_edits_between({}, topic.kafka_settings))
     first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group

@@ -17,6 +17,7 @@ const CHOICES = {
   cleanup: ["delete", "compact", "scavenge"],
   key_index: ["false", "true"],
   protected: ["false", "true"],
+  loss_guard: ["false", "true"],
   compression: ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"],
 };
 const COUNTS = ["partitions", "replicas"];
@@ -25,6 +26,7 @@ const FURTHER = [
   "fsync",
   "key_index",
   "protected",
+  "loss_guard",
   "compression",
   "local_retention_ms",
   "local_retention_bytes",
@@ -169,7 +171,14 @@ function controlOf(name, present) {
 }
 
 /** @param {Values} changes */
-function bodyOf({ partitions, replicas, key_index, protected: isProtected, ...config }) {
+function bodyOf({
+  partitions,
+  replicas,
+  key_index,
+  protected: isProtected,
+  loss_guard,
+  ...config
+}) {
   return {
     partitions: partitions && Number(partitions),
     replicas: replicas && Number(replicas),
@@ -177,6 +186,7 @@ function bodyOf({ partitions, replicas, key_index, protected: isProtected, ...co
       ...config,
       key_index: key_index && key_index === "true",
       protected: isProtected && isProtected === "true",
+      loss_guard: loss_guard && loss_guard === "true",
     },
   };
 }
