@@ -315,6 +315,8 @@ class LogService:
                 f"count_from may have {MAX_POSITIONS} offsets, not {len(request.count_from)}"
             )
         found = await broker.find_offset(topic, partition, start_of(request.start), topic_id)
+        if request.producer_id:
+            broker.check_producer(topic, partition, request.producer_id, topic_id)
         response = quorumlog_pb2.ListOffsetsResponse(
             offset=found.offset,
             log_start_offset=found.log_start_offset,

@@ -14,7 +14,7 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.reading.topic_reader import fetched_slices, held_slices
+from quorumlog.api.reading.plain_records import fetched_slices, held_slices
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue

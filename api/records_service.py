@@ -6,24 +6,43 @@ through a ``LeaderRelay``.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, TypeVar
 
-from quorumlog.api.reading.topic_reader import TopicReader
+from quorumlog.api.reading.plain_records import PlainRecords
+from quorumlog.api.reading.shared_tails import SharedTails
+from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.values import ProduceAck
-from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
+from quorumlog.broker.values import At, Earliest, Latest, ProduceAck, Since, Start
+from quorumlog.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    PartitionOutOfRange,
+    QuorumlogError,
+)
+from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.wire_errors import in_partition, on_wire
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import MAX_BATCH_BYTES
 
@@ -34,6 +53,10 @@ have just created the topic."""
 _RECORDS_PER_STEP: Final = 100
 """To ask the scheduler after each record would take as long as to encode it."""
 
+_CONCURRENT_PARTITIONS: Final = 64
+
+T = TypeVar("T")
+
 
 class RecordsService:
     """The handlers of the Records service."""
@@ -43,6 +66,8 @@ class RecordsService:
         self._relay = relay
         self._limits = limits or Limits()
         self._requests = count()
+        tails = SharedTails(relay, broker.response_memory, self._limits.heartbeat_s)
+        self.reading = ReadServices(broker, relay, self._limits, tails)
 
     async def Append(self, request: pb.AppendRequest, caller: Caller) -> pb.AppendResponse:
         """Append one batch to each partition that gets records, all at the same time. The response
@@ -56,10 +81,15 @@ class RecordsService:
             raise InvalidArgument(
                 "producer_id and request_number must be set together or not at all"
             )
-        await self._wait_for_topic(request.topic)
-        topic_id = self._broker.metadata.topic_id(request.topic)
+        topic_id = await self._identify(request.topic)
         chosen = await self._partitions(request)
         drafts = await self._drafts(request, chosen)
+        if request.producer_id and len(drafts) > 1:
+            # After a partial append, the client could not send the request with a new id.
+            check = partial(
+                self._relay.check_producer, producer_id=request.producer_id, topic_id=topic_id
+            )
+            await _in_each(request.topic, drafts, check)
         acks = await asyncio.gather(
             *(
                 self._relay.append(request.topic, partition, draft, topic_id, request.fencing_token)
@@ -80,7 +110,7 @@ class RecordsService:
         if request.HasField("filter"):
             raise InvalidArgument("Read takes no filter: call ReadFiltered")
         async with aclosing(self.ReadFiltered(request, caller)) as responses:
-            # As in ReadFiltered.
+            # A loop variable would keep each response while its encoding waits for the client.
             with suppress(StopAsyncIteration):
                 while True:
                     yield await anext(responses)
@@ -88,13 +118,47 @@ class RecordsService:
     async def ReadFiltered(
         self, request: pb.ReadRequest, caller: Caller
     ) -> AsyncGenerator[pb.ReadResponse]:
-        await self._wait_for_topic(request.topic)
-        reader = TopicReader(self._broker, self._relay, self._limits, request)
-        async with aclosing(reader.responses()) as responses:
-            # A loop variable would keep each response while its encoding waits for the client.
-            with suppress(StopAsyncIteration):
-                while True:
-                    yield await anext(responses)
+        topic, metadata = request.topic, self._broker.metadata
+        topic_id = await self._identify(topic, request.topic_id)
+        wanted = ReadFilter.in_request(request)
+        partition_count = metadata.partition_count(topic)
+        starts = _starts(request, partition_count)
+        cursor = await self._first_cursor(topic, topic_id, starts)
+        yield pb.ReadResponse(next_offsets=cursor, topic_id=topic_id)
+        reads_added = request.follow and not request.HasField("partition")
+        reader = TopicReader(self.reading, topic, topic_id, follow=request.follow, wanted=wanted)
+        async with aclosing(reader):
+            for partition in starts:
+                reader.add(partition, At(cursor[partition]) if partition in cursor else Earliest())
+            while (taken := await reader.take()) is not None:
+                yield _response(taken, topic_id)
+                while reads_added and partition_count < metadata.partition_count(topic):
+                    reader.add(partition_count, Earliest())
+                    partition_count += 1
+
+    async def GetCheckpoint(
+        self, request: pb.GetCheckpointRequest, caller: Caller
+    ) -> pb.GetCheckpointResponse:
+        topic_id = await self._identify(request.topic)
+        partitions = range(self._broker.metadata.partition_count(request.topic))
+        find = partial(self._relay.checkpoint, name=request.name, topic_id=topic_id)
+        found = await _in_each(request.topic, partitions, find)
+        offsets = {partition: offset for partition, offset in found.items() if offset is not None}
+        return pb.GetCheckpointResponse(next_offsets=offsets, topic_id=topic_id)
+
+    async def CommitCheckpoint(
+        self, request: pb.CommitCheckpointRequest, caller: Caller
+    ) -> pb.CommitCheckpointResponse:
+        topic_id = await self._identify(request.topic, request.topic_id)
+        offsets = request.next_offsets
+        for partition in offsets:
+            self._broker.metadata.partition(request.topic, partition, topic_id)
+
+        def commit(topic: str, at: int) -> Awaitable[None]:
+            return self._relay.set_checkpoint(topic, at, request.name, offsets[at], topic_id)
+
+        await _in_each(request.topic, sorted(offsets), commit)
+        return pb.CommitCheckpointResponse()
 
     async def NewProducer(
         self, request: pb.NewProducerRequest, caller: Caller
@@ -102,9 +166,26 @@ class RecordsService:
         producer_id, _ = await self._broker.allocate_producer()
         return pb.NewProducerResponse(producer_id=producer_id)
 
-    async def _wait_for_topic(self, topic: str) -> None:
+    async def _identify(self, topic: str, expected_id: int = 0) -> TopicId:
+        """Raises UnknownTopic and TopicRecreated."""
         metadata = self._broker.metadata
         await wait_for_metadata(metadata, lambda: metadata.has_topic(topic), _NEW_TOPIC_S)
+        topic_id = TopicId(expected_id) or metadata.topic_id(topic)
+        metadata.partition(topic, 0, topic_id)
+        return topic_id
+
+    async def _first_cursor(
+        self, topic: str, topic_id: TopicId, starts: Mapping[int, Start]
+    ) -> dict[int, int]:
+        """Only the starts that depend on the time of the call need an answer of their leaders. So
+        a reader that resumes does not wait for a partition that has none."""
+
+        def find(topic: str, partition: int) -> Awaitable[int]:
+            return self._relay.find_offset(topic, partition, starts[partition], topic_id)
+
+        known = {at: start.offset for at, start in starts.items() if isinstance(start, At)}
+        asked = [at for at, start in starts.items() if isinstance(start, Latest | Since)]
+        return known | await _in_each(topic, asked, find)
 
     async def _partitions(self, request: pb.AppendRequest) -> Sequence[int]:
         """Return the partition of each record. A request that is sent again gets the same
@@ -164,6 +245,59 @@ def parse_append(encoded: bytes) -> pb.AppendRequest:
     return pb.AppendRequest.FromString(encoded)
 
 
+def _starts(request: pb.ReadRequest, partition_count: int) -> dict[int, Start]:
+    """Return where to begin in each partition that ``request`` reads."""
+    partitions = [request.partition] if request.HasField("partition") else range(partition_count)
+    for partition in (*partitions, *request.next_offsets):
+        if partition >= partition_count:
+            raise PartitionOutOfRange(request.topic, partition, partition_count)
+    start: Start
+    match request.WhichOneof("start"):
+        case "offset":
+            if len(partitions) > 1:
+                raise InvalidArgument(
+                    f"{request.topic} has {partition_count} partitions: set the partition of the "
+                    "offset, or use next_offsets"
+                )
+            start = At(request.offset)
+        case "timestamp_ms":
+            start = Since(request.timestamp_ms)
+        case "latest" if request.latest:
+            start = Latest()
+        case _:
+            start = Earliest()
+    known = request.next_offsets
+    return {
+        partition: At(known[partition]) if partition in known else start for partition in partitions
+    }
+
+
+def _response(taken: list[PlainRecords], topic_id: TopicId) -> pb.ReadResponse:
+    """This empties ``taken``, which would be a further copy while the response waits."""
+    response = pb.ReadResponse(topic_id=topic_id)
+    for records in taken:
+        response.MergeFromString(records.encoded)
+        response.next_offsets[records.partition] = records.next_offset
+    taken.clear()
+    return response
+
+
+async def _in_each(
+    topic: str, partitions: Iterable[int], call: Callable[[str, int], Awaitable[T]]
+) -> dict[int, T]:
+    """Return the result of ``call`` for each partition, or raise the first error."""
+    results: dict[int, T] = {}
+    listed = list(partitions)
+    for first in range(0, len(listed), _CONCURRENT_PARTITIONS):
+        some = listed[first : first + _CONCURRENT_PARTITIONS]
+        outcomes = await asyncio.gather(*(call(topic, at) for at in some), return_exceptions=True)
+        for partition, outcome in zip(some, outcomes, strict=True):
+            if isinstance(outcome, BaseException):
+                raise in_partition(outcome, topic, partition)
+            results[partition] = outcome
+    return results
+
+
 def _base_offsets(topic: str, outcomes: Mapping[int, ProduceAck | BaseException]) -> dict[int, int]:
     """Return the offset of the first record of each partition.
 
@@ -177,16 +311,20 @@ def _base_offsets(topic: str, outcomes: Mapping[int, ProduceAck | BaseException]
         if isinstance(outcome, ProduceAck):
             offsets[partition] = outcome.base_offset
         elif isinstance(outcome, QuorumlogError):
-            errors[partition] = outcome
+            errors[partition] = in_partition(on_wire(outcome), topic, partition)
         else:
             raise outcome
     if not errors:
         return offsets
-    in_doubt = (failure for failure in errors.values() if isinstance(failure, OutcomeUnknown))
-    error = next(in_doubt, next(iter(errors.values())))
-    if not offsets:
+    in_doubt = [each for each in errors.values() if isinstance(each, OutcomeUnknown)]
+    permanent = [each for each in errors.values() if not (each.retryable or each in in_doubt)]
+    error = (permanent or in_doubt or list(errors.values()))[0]
+    if not offsets and not (permanent and in_doubt):
         raise error
-    raise OutcomeUnknown(
+    partly = OutcomeUnknown(
         f"the records for partitions {sorted(offsets)} of {topic} were appended, those for "
-        f"{sorted(errors)} were not: {error}"
-    ) from error
+        f"{sorted(errors)} {'may not have been' if in_doubt else 'were not'}: {error}"
+    )
+    partly._failed_partition = error._failed_partition
+    partly._is_permanent = bool(permanent)
+    raise partly from error

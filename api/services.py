@@ -105,9 +105,10 @@ class Services(MethodTable):
 
         broker, relay, calls, limits = self._broker, self._relay, self._calls, self.limits
         self.add(BACKUPS, BackupService(broker))
+        self.records = RecordsService(broker, relay, limits)
         self.add(
             plain_pb2.DESCRIPTOR.services_by_name["Records"],
-            RecordsService(broker, relay, limits),
+            self.records,
             {"AppendRequest": parse_append},
         )
         self.add(

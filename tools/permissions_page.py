@@ -67,6 +67,7 @@ _NAMES: Final = {"topic": "T", "table": "X", "name": "T", "topics": ["T"]}
 _CHECKPOINT: Final = {"name": "G"}
 _FENCED: Final = {"": _CHECKPOINT, "with a fencing token": _CHECKPOINT | {"fencing_token": 1}}
 _QUEUE: Final = {"": {"table": f"{QUEUE_TABLE}G"}}
+_JOIN: Final = {"topic": "T", "group": "G"}
 _SHARED_GROUP: Final = {"": {"table": f"{SHARED_GROUP}G"}}
 _WRITES: Final[Mapping[str, Mapping[str, Any]]] = {
     "": {},
@@ -86,6 +87,8 @@ _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "SetCheckpoint": _FENCED,
     "SetFencedCheckpoint": _FENCED,
     "ForgetCheckpoint": {"": _CHECKPOINT},
+    "CommitCheckpoint": {"": _CHECKPOINT},
+    "JoinGroup": {"": {"join": _JOIN}, "of a queue": {"join": {**_JOIN, "queue": {}}}},
     "AppendKeyed": _APPEND,
     "AppendKeyedStream": _APPEND,
     "AppendKeyedGroup": _APPENDS,

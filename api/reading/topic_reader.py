@@ -1,46 +1,34 @@
-"""Serves ``quorumlog.v1.Records/Read``, which reads the partitions of a topic in one stream."""
+"""Reads the partitions of a topic as plain records, for ``Read`` and for the members of groups.
+
+A partition with a backlog has a task, which reads with memory from the node's budget. At its end,
+it waits in ``shared_tails.py`` instead. Either way it has one result ready at a time, and continues
+when that is taken.
+"""
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
+from quorumlog.api.reading.plain_records import PlainRecords, held_slices, take_records
+from quorumlog.api.reading.shared_tails import Outcome, SharedTails, Tail
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
+    UNCOUNTED_BYTES,
     CallHold,
     Hold,
-    ResponseMemory,
 )
-from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
-from quorumlog.errors import (
-    CodecUnavailable,
-    InvalidArgument,
-    InvalidBatch,
-    PartitionOutOfRange,
-    ProtocolError,
-)
+from quorumlog.broker.values import Latest, Start
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.page import pages_of
-from quorumlog.log.format.page_slices import PageSlice, slices_of
-from quorumlog.log.format.records import parse_plain
-from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.scheduler import Work, defer, defer_if_long
-
-_SLICE_BYTES: Final = 128 * 1024
-"""So much is converted in one step, unless a single record is larger."""
-
-_POSITION_BYTES: Final = 24
-"""What its partition, offset and time add to a record in a response."""
-
-_MAX_EXPANSION: Final = 4
-"""Of compressed batches, about this many times the size of a read is kept. The rest is read again.
-"""
+from quorumlog.protocol.wire_errors import in_partition
+from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import Tasks, Wakeup
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
 """Approximate size of the data that is read ahead for one call, for all partitions together."""
@@ -50,226 +38,199 @@ _LEAST_FETCH_BYTES: Final = 64 * 1024
 _PROGRESS_S: Final = 1.0
 """A filtered read reports its position in a partition at most this often, and at its end."""
 
-_Responses = AsyncGenerator[pb.ReadResponse]
+
+class ReadServices(NamedTuple):
+    """What the readers of one node share."""
+
+    broker: Broker
+    relay: LeaderRelay
+    limits: Limits
+    tails: SharedTails
+
+
+class _Ready(NamedTuple):
+    records: PlainRecords
+    resume: Callable[[], None]
 
 
 class TopicReader:
-    """One call of Read. It reads each partition from its leader, even if the leader changes."""
+    """The partitions of one call. It reads each from its leader, even if the leader changes."""
 
     def __init__(
-        self, broker: Broker, relay: LeaderRelay, limits: Limits, request: pb.ReadRequest
+        self,
+        services: ReadServices,
+        topic: str,
+        topic_id: TopicId,
+        *,
+        follow: bool,
+        wanted: ReadFilter | None = None,
     ) -> None:
-        """Raises UnknownTopic, TopicRecreated, PartitionOutOfRange, InvalidArgument."""
-        self._metadata = broker.metadata
-        self._relay = relay
-        self._memory = broker.response_memory
-        self._heartbeat_s = limits.heartbeat_s
-        self._topic = request.topic
-        self._topic_id = TopicId(request.topic_id) or self._metadata.topic_id(request.topic)
-        self._metadata.partition(request.topic, 0, self._topic_id)
-        self._follow = request.follow
-        self._wanted = ReadFilter.in_request(request)
-        self._next: dict[asyncio.Task[pb.ReadResponse | None], _Responses] = {}
-        """For each partition, the task that reads its next response, and its iterator."""
-        self._count = self._metadata.partition_count(request.topic)
-        self._reads_all = not request.HasField("partition")
-        partitions = range(self._count) if self._reads_all else [request.partition]
-        self._starts = _starts(request, partitions, self._count)
-        self._fetch_bytes = min(
-            limits.fetch_bytes, max(_FETCHED_BYTES // len(partitions), _LEAST_FETCH_BYTES)
-        )
+        self._relay = services.relay
+        self._limits = services.limits
+        self._tails = services.tails
+        self._memory = services.broker.response_memory
+        self._topic = topic
+        self._topic_id = topic_id
+        self._follow = follow
+        self._wanted = wanted
+        self._shares_tails = follow and wanted is None
+        self._unfinished: set[int] = set()
+        self._waiting: set[Tail] = set()
+        self._ready: deque[_Ready] = deque()
+        self._held_back: list[Callable[[], None]] = []
+        """Resumes the partitions that could not read ahead."""
+        self._shared = Hold(self._memory)
+        """Counts the records from shared fetches until they are taken."""
+        self._error: Exception | None = None
+        self._wakeup = Wakeup()
+        self._tasks = Tasks()
 
-    async def responses(self) -> _Responses:
-        """Iterate over the responses. Close the iterator to stop reading."""
+    def add(self, partition: int, start: Start) -> None:
+        self._unfinished.add(partition)
+        if self._shares_tails:
+            self._tails.add_reader(self._topic_id, partition)
+        self._tasks.start(self._run(partition, start), "read")
+
+    async def take(self) -> list[PlainRecords] | None:
+        """Return the records for one response, none when a heartbeat is due, or None at the end."""
+        while self._held_back:
+            self._held_back.pop()()
+        if not self._ready and self._error is None and not self._is_at_end():
+            timer = asyncio.get_running_loop().call_later(
+                self._limits.heartbeat_s, self._wakeup.notify
+            )
+            try:
+                await self._wakeup.wait()
+            finally:
+                timer.cancel()
+        if self._ready:
+            return self._take_ready()
+        if self._error is not None:
+            raise self._error
+        return None if self._is_at_end() else []
+
+    async def aclose(self) -> None:
+        for tail in self._waiting:
+            self._tails.cancel(tail, self._receive)
+        if self._shares_tails:
+            for partition in self._unfinished:
+                self._tails.remove_reader(self._topic_id, partition)
+        self._ready.clear()
+        self._shared.release()
+        await self._tasks.close()
+
+    def _is_at_end(self) -> bool:
+        return not (self._follow or self._unfinished)
+
+    def _take_ready(self) -> list[PlainRecords]:
+        taken: list[PlainRecords] = []
+        room_bytes = SMALL_BYTES
+        reads_ahead = self._error is None and not self._memory.is_pool_full
+        while self._ready and (not taken or len(self._ready[0].records.encoded) <= room_bytes):
+            records, resume = self._ready.popleft()
+            taken.append(records)
+            room_bytes -= len(records.encoded)
+            if reads_ahead:
+                resume()
+            elif self._error is None:
+                self._held_back.append(resume)
+        return taken
+
+    def _offer(self, records: PlainRecords, resume: Callable[[], None]) -> None:
+        self._ready.append(_Ready(records, resume))
+        self._wakeup.notify()
+
+    def _fail(self, partition: int, error: Exception) -> None:
+        """The error of one partition ends the read. Those of the others are dropped."""
+        self._error = self._error or in_partition(error, self._topic, partition)
+        self._wakeup.notify()
+
+    # -- the end of a partition ----------------------------------------------------------------
+
+    def _wait_at(self, partition: int, offset: int, taken_bytes: int = 0) -> None:
+        self._shared.keep(self._shared.size_bytes - taken_bytes)
+        tail = Tail(self._topic, self._topic_id, partition, offset)
+        self._waiting.add(tail)
+        self._tails.wait(tail, self._receive)
+
+    def _receive(self, tail: Tail, outcome: Outcome) -> None:
+        self._waiting.remove(tail)
+        if outcome is None:
+            self._tasks.start(self._run(tail.partition, tail.offset), "read")
+        elif isinstance(outcome, Exception):
+            self._fail(tail.partition, outcome)
+        else:
+            size_bytes = len(outcome.encoded)
+            self._shared.keep(self._shared.size_bytes + size_bytes)
+            self._offer(
+                outcome, partial(self._wait_at, tail.partition, outcome.next_offset, size_bytes)
+            )
+
+    # -- a backlog -----------------------------------------------------------------------------
+
+    async def _run(self, partition: int, start: Start | int) -> None:
+        """An ``int`` is an offset that is known to be valid."""
+        find = partial(self._relay.find_offset, self._topic, partition, topic_id=self._topic_id)
         try:
-            for partition, start in self._starts.items():
-                self._continue(self._partition(partition, start))
-            while self._next:
-                done, _ = await asyncio.wait(
-                    self._next, timeout=self._heartbeat_s, return_when=asyncio.FIRST_COMPLETED
-                )
-                if not done:
-                    yield pb.ReadResponse()
-                while done:
-                    task = done.pop()
-                    reader, response = self._next.pop(task), task.result()
-                    if response is None:
-                        continue
-                    # No variable may keep the response while its encoding waits for the client.
-                    unsent = [response]
-                    del task, response
-                    with self._continuing(reader):
-                        yield unsent.pop()
-                self._add_partitions()
-        finally:
-            for task in self._next:
-                task.cancel()
-            # The error of one partition has ended the stream. Those of the others are dropped.
-            await asyncio.gather(*self._next, return_exceptions=True)
-            for reader in self._next.values():
-                await reader.aclose()
+            end = None if self._follow else await find(Latest())
+            offset = start if isinstance(start, int) else await find(start)
+            offset = await self._read(partition, offset, end)
+        except Exception as error:
+            self._fail(partition, error)
+            return
+        if self._follow:
+            self._wait_at(partition, offset)
+            return
+        self._unfinished.remove(partition)
+        if self._is_at_end():
+            self._wakeup.notify()
 
-    @contextmanager
-    def _continuing(self, reader: _Responses) -> Iterator[None]:
-        """Read ahead during the block, or only after it if the node is short of memory."""
-        reads_ahead = not self._memory.is_pool_full
-        if reads_ahead:
-            self._continue(reader)
-        try:
-            yield
-        finally:
-            if not reads_ahead:
-                self._continue(reader)
-
-    def _continue(self, reader: _Responses) -> None:
-        self._next[asyncio.create_task(_next_of(reader))] = reader
-
-    def _add_partitions(self) -> None:
-        """Read partitions that were added to the topic since, from their first record."""
-        if self._follow and self._reads_all:
-            count = self._metadata.partition_count(self._topic)
-            for partition in range(self._count, count):
-                self._continue(self._partition(partition, Earliest()))
-            self._count = max(count, self._count)
-
-    async def _partition(self, partition: int, start: Start) -> _Responses:
-        """Iterate over the records from ``start`` on. Without ``follow``, stop at the present end
-        of the partition."""
-        topic, topic_id = self._topic, self._topic_id
-        end: int | None = None
-        if not self._follow:
-            end = await self._relay.find_offset(topic, partition, Latest(), topic_id)
-        offset = await self._relay.find_offset(topic, partition, start, topic_id)
+    async def _read(self, partition: int, offset: int, end: int | None) -> int:
+        """Read up to ``end``, or until a shared fetch can take over. Returns the next offset."""
         now_s = asyncio.get_running_loop().time
         reported, reported_s = offset, now_s()
+        share_bytes = max(_FETCHED_BYTES // len(self._unfinished), _LEAST_FETCH_BYTES)
+        max_bytes = min(self._limits.fetch_bytes, share_bytes)
         is_behind = end is not None
         while end is None or offset < end:
             with CallHold(self._memory, owner=self) as hold:
                 if is_behind:  # otherwise another node might send records in vain
-                    await hold.reserve(self._fetch_bytes)
-                place = (topic, partition, offset)
+                    await hold.reserve(max_bytes)
+                place = (self._topic, partition, offset)
                 fetch = partial(
-                    self._relay.fetch, *place, topic_id=topic_id, wanted=self._wanted, hold=hold
+                    self._relay.fetch,
+                    *place,
+                    topic_id=self._topic_id,
+                    wanted=self._wanted,
+                    hold=hold,
                 )
-                fetched = await hold.read(fetch, offset, self._fetch_bytes, self._heartbeat_s)
+                fetched = await hold.read(fetch, offset, max_bytes, self._limits.heartbeat_s)
                 slices, offset = await held_slices(self._memory, hold, fetched, offset, end)
                 is_behind = offset < fetched.high_watermark
                 del fetched
-                while slices:
-                    # Half, because a response has several copies until it is sent.
-                    yield await _next_response(slices, partition, hold.granted_bytes // 2)
-            if (
-                self._wanted is not None
-                and offset > reported
-                and (offset == end or now_s() >= reported_s + _PROGRESS_S)
-            ):
-                yield pb.ReadResponse(next_offsets={partition: offset})
+                if slices and self._wanted is None:
+                    reported = slices[-1].offsets[-1] + 1
+                is_small = hold.size_bytes <= UNCOUNTED_BYTES
+                await self._deliver_slices(slices, partition, hold)
+            is_due = self._wanted is None or offset == end or now_s() >= reported_s + _PROGRESS_S
+            if offset > reported and is_due:
+                await self._deliver(PlainRecords(partition, offset)).wait()
                 reported, reported_s = offset, now_s()
+            if self._shares_tails and is_small and not is_behind:
+                break
+        return offset
 
+    async def _deliver_slices(self, slices: deque[PageSlice], partition: int, hold: Hold) -> None:
+        # Half, because a response has several copies until it is sent.
+        max_bytes = hold.granted_bytes // 2
+        while slices:
+            if max_bytes:  # it is 0 near the end of the log, where nothing waits
+                await defer(Work.READ)
+            # No variable may keep the records while their response waits for the client.
+            await self._deliver(await take_records(slices, partition, max_bytes)).wait()
 
-async def _next_of(reader: _Responses) -> pb.ReadResponse | None:
-    return await anext(reader, None)
-
-
-def _starts(
-    request: pb.ReadRequest, partitions: "range | list[int]", partition_count: int
-) -> dict[int, Start]:
-    """Return where to begin in each of ``partitions``."""
-    for partition in (*partitions, *request.next_offsets):
-        if partition >= partition_count:
-            raise PartitionOutOfRange(request.topic, partition, partition_count)
-    start: Start
-    match request.WhichOneof("start"):
-        case "offset":
-            if len(partitions) > 1:
-                raise InvalidArgument(
-                    f"{request.topic} has {partition_count} partitions: set the partition of the "
-                    "offset, or use next_offsets"
-                )
-            start = At(request.offset)
-        case "timestamp_ms":
-            start = Since(request.timestamp_ms)
-        case "latest" if request.latest:
-            start = Latest()
-        case _:
-            start = Earliest()
-    known = request.next_offsets
-    return {
-        partition: At(known[partition]) if partition in known else start for partition in partitions
-    }
-
-
-async def held_slices(
-    memory: ResponseMemory, hold: Hold, fetch: Fetch, start: int, end: int | None = None
-) -> tuple[deque[PageSlice], int]:
-    """Return the first of :func:`fetched_slices`, and the offset after them. For a slow client,
-    they take less memory than that iterator, which has several copies of a batch."""
-    slices: deque[PageSlice] = deque()
-    size_bytes = 0
-    next_offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
-    # Also without slices: a long run of removed records must not block other tasks.
-    await defer_if_long(Work.READ)
-    async with memory.converting(fetch):
-        try:
-            for records in fetched_slices(fetch, start, end):
-                if size_bytes >= _MAX_EXPANSION * max(hold.granted_bytes, SMALL_BYTES):
-                    next_offset = records.offsets[0]
-                    break
-                slices.append(records)
-                size_bytes += len(records.body)
-                await defer_if_long(Work.READ)
-        except (ProtocolError, InvalidBatch, CodecUnavailable):
-            if not slices:
-                raise
-            next_offset = slices[-1].offsets[-1] + 1  # the next read begins with the error
-    hold.keep(size_bytes)
-    return slices, next_offset
-
-
-def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:
-    """Iterate over the fetched records ``[start, end)``, in slices for one step each."""
-    for page in pages_of(bytes(fetch.without_holes(start)), start, end):
-        yield from slices_of(page, _SLICE_BYTES, page.next_offset)
-
-
-async def _next_response(
-    slices: deque[PageSlice], partition: int, max_bytes: int
-) -> pb.ReadResponse:
-    """Take at least one slice. ``max_bytes`` is 0 near the end of the log, where nothing waits."""
-    if max_bytes:
-        await defer(Work.READ)
-    room_bytes = max_bytes - _size_of(slices[0])
-    response = _response(slices.popleft(), partition)
-    while slices and _size_of(slices[0]) <= room_bytes:
-        await defer(Work.READ)
-        room_bytes -= _size_of(slices[0])
-        try:
-            response.MergeFrom(_response(slices[0], partition))
-        except InvalidBatch:
-            break  # the next call raises it, after these records
-        slices.popleft()
-    return response
-
-
-def _size_of(records: PageSlice) -> int:
-    return len(records.body) + _POSITION_BYTES * len(records.offsets)
-
-
-def _response(records: PageSlice, partition: int) -> pb.ReadResponse:
-    """Parse the stored records as a response, whose fields have the same numbers, and add where
-    each record is. So no Python code copies keys, values or headers."""
-    body, offsets, timestamps_ms = records
-    stored = parse_plain(body, len(offsets))
-    stored.ClearField("key_versions")
-    response = pb.ReadResponse.FromString(stored.SerializeToString())
-    size_bytes = response.ByteSize()
-    response.DiscardUnknownFields()
-    if response.ByteSize() < size_bytes:
-        # A Kafka header with a null value has a third field, so it has not become a map entry.
-        for record, original in zip(response.records, stored.records, strict=True):
-            record.headers.update({header.key: header.value for header in original.headers})
-    for record, offset, timestamp_ms in zip(response.records, offsets, timestamps_ms, strict=True):
-        record.partition = partition
-        record.offset = offset
-        record.timestamp_ms = timestamp_ms
-    return response
+    def _deliver(self, records: PlainRecords) -> asyncio.Event:
+        """The result is set when the partition may continue."""
+        resumed = asyncio.Event()
+        self._offer(records, resumed.set)
+        return resumed

@@ -206,7 +206,10 @@ class Method:
             nonlocal read_from
             # A stream that waits for records may get a quota before its next request.
             if rates.are_set or self._rule.waits:
-                read_from = await self._take_turn(call, caller, request, size_bytes)
+                charged = await self._take_turn(call, caller, request, size_bytes)
+                # An acknowledgement does not change what its stream reads.
+                if charged is not None or not self._rule.waits:
+                    read_from = charged
 
         if self.is_duplex:
             decode = self._decode if self._rule.checks_itself else checked

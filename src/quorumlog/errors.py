@@ -121,6 +121,10 @@ class QuorumlogError(Exception):
     """Whether a node sent this error. False: possibly no node received the request."""
     _prevents_connection: bool = False
     """Whether the node of a directory cannot start. The request was not sent."""
+    _failed_partition: int | None = None
+    """For the status of a call that concerns several partitions."""
+    _is_permanent: bool = False
+    """Whether an ``OutcomeUnknown`` stands for a partial write that no retry can complete."""
 
     @property
     def _is_lost_login(self) -> bool:

@@ -320,3 +320,71 @@ async def test_an_append_with_a_stale_fencing_token_is_refused(
         assert isinstance(caught.value, StaleFencingToken)
     await append(service, b"unchecked")
     assert await values(read(service)) == [b"by 2", b"unchecked"]
+
+
+async def test_a_reader_from_latest_resumes_from_its_first_response(
+    service: RecordsService,
+) -> None:
+    await append(service, b"old")
+    responses = read(service, latest=True, follow=True)
+    first = await anext(responses)
+    await responses.aclose()
+    cursor = dict(first.next_offsets)
+    assert cursor == {0: 1, 1: 0}
+    for partition in (0, 1):
+        await append(service, b"new", partition=partition)
+    assert await values(read(service, next_offsets=cursor)) == [b"new", b"new"]
+    async for response in read(service, next_offsets=cursor, topic_id=first.topic_id):
+        cursor.update(response.next_offsets)
+    assert cursor == {0: 2, 1: 1}
+
+
+async def test_followers_share_fetches_and_each_gets_every_record(cluster: Brokers) -> None:
+    service = RecordsService(cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]))
+    await cluster.lead("t", "c")
+    followers = [read(service, partition=0, follow=True) for _ in range(10)]
+    await asyncio.gather(*map(anext, followers))
+
+    async def calls_for(value: bytes) -> int:
+        before = len(cluster.forwarded)
+        await append(service, value)
+        for response in await asyncio.gather(*map(anext, followers)):
+            assert [each.value for each in response.records] == [value]
+        return len(cluster.forwarded) - before
+
+    for value in (b"a", b"b", bytes(200_000), b"c", b"d"):
+        await calls_for(value)
+    await followers.pop(0).aclose()
+    assert await calls_for(b"e") <= 3
+    for follower in followers:
+        await follower.aclose()
+    assert cluster.broker.response_memory.used_bytes == 0
+
+
+async def test_a_partial_append_that_no_retry_can_complete_is_not_retryable(
+    service: RecordsService, caller: Caller
+) -> None:
+    await append(service, b"a", partition=1, fencing_token=2)
+    records = [pb.Record(key=b"%d" % at) for at in range(20)]
+    stale = pb.AppendRequest(topic="t", records=records, fencing_token=1)
+    error = await aborted(service.Append(stale, caller))
+    assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
+    assert ("quorumlog-partition", "1") in error.trailing_metadata()
+
+
+@pytest.mark.parametrize("name", "abc")
+async def test_a_producer_that_one_partition_has_forgotten_appends_to_none(
+    cluster: Brokers, caller: Caller, name: str
+) -> None:
+    await cluster.create("single", partitions=2, replicas=1)
+    for node in cluster.nodes.values():
+        if machine := node.controller.partitions.get(cluster.group("single")):
+            machine.producers.forget_before(1, 5)
+    node = cluster.nodes[name]
+    service = RecordsService(node.broker, LeaderRelay(node.broker, node))
+    records = [pb.Record(key=b"%d" % at) for at in range(20)]
+    forgotten = pb.AppendRequest(topic="single", records=records, producer_id=5, request_number=1)
+    error = await aborted(service.Append(forgotten, caller))
+    assert error.code() is grpc.StatusCode.ABORTED
+    assert "single/0" in error.details()
+    assert await values(service.Read(pb.ReadRequest(topic="single"), caller)) == []

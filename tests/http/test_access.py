@@ -12,9 +12,9 @@ from quorumlog.broker.access.call_rules import RULES
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.http.routes import ROUTES
-from quorumlog.http.sessions import Pool
 from quorumlog.net.http_server.messages import Refusal, Request
 from quorumlog.node.ports.http_access import HttpAccess
+from quorumlog.runtime.pool import Pool
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of
 from support.http_calls import Api

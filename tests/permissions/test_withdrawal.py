@@ -17,6 +17,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb.plain_pb2 import ReadRequest
 from quorumlog.testing import MemoryNode
 from support.permissions import token_for, token_settings, turn_on
+from support.plain_calls import PlainCalls, reason_of
 from support.thorough import share
 from support.waiting import until
 from tools.permissions_page import examples
@@ -70,6 +71,8 @@ async def open_waiting_calls(node, operator, channel, token):
                 filled.start.offset = 0
             if descriptor.name == "Receive":
                 request.lease, request.sequence = lease.id, 1
+            if descriptor.name in ("JoinGroup", "ReadEvents"):
+                continue  # they make further calls, and have a test of their own
             tasks.append(asyncio.create_task(end_of(channel, method, request, token)))
     await until(lambda: len(observers) == before + len(tasks) or any(t.done() for t in tasks))
     assert [task.result() for task in tasks if task.done()] == []
@@ -244,3 +247,21 @@ async def test_an_idle_subscription_to_a_stream_ends(node, operator):
         await operator.permissions.remove(rule)
         with pytest.raises(PermissionDenied, match="app may not read"):
             await waiting
+
+
+@pytest.mark.long
+async def test_the_streams_of_the_gateway_act_for_their_caller_and_end(operator, channel):
+    await turn_on(operator)
+    await operator.event_store("S").append("a", NewEvent(0, "noted"))
+    await operator.create_topic("T.Q.dead-letters")
+    token = await token_for(operator, "app", ("read", "topic:*"), ("all", "group:*"))
+    calls = PlainCalls(channel, bearer(token))
+    # The node would be allowed to create this store.
+    assert await reason_of(calls("ReadStream", topic="new", stream="a")) == "PERMISSION_DENIED"
+    members = await calls.join("T", "G"), await calls.join("T", "Q", queue={})
+    events = calls("ReadEvents", topic="S", latest=True, follow=True)
+    await events.read()
+    await operator.permissions.remove(Rule("app", "read", "topic:*"))
+    assert await events.code() is grpc.StatusCode.PERMISSION_DENIED
+    for member in members:
+        assert await reason_of(member.end()) == "PERMISSION_DENIED"

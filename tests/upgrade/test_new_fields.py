@@ -50,6 +50,7 @@ HARMLESS = {
     "quorumlog.v1.ListOffsetsRequest.more_partitions": "The client asks for each of them alone.",
     "quorumlog.v1.ListOffsetsRequest.records_before": "The client counts offsets instead.",
     "quorumlog.v1.ListOffsetsRequest.count_from": "The client counts offsets instead.",
+    "quorumlog.v1.ListOffsetsRequest.producer_id": "The append itself is refused instead.",
     "quorumlog.v1.NotesRequest.more_partitions": "The client asks for each of them alone.",
     "quorumlog.v1.NotesRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ProduceAtRequest.topic_id": _NO_TOPIC_IDS,
@@ -99,7 +100,12 @@ A node of release {release} would ignore {name} in {method}. Choose one:
   then raises NodeTooOld instead of sending it to such a node.
 - Otherwise send it with a new method, as SetFencedCheckpoint does, and add it to HARMLESS.
 """
-_NOT_FOR_THE_CLIENT = ("/quorumlog.peer.", "/quorumlog.v1.Records/")
+_NOT_FOR_THE_CLIENT = (
+    "/quorumlog.peer.",
+    "/quorumlog.v1.Records/",
+    "/quorumlog.v1.GroupService/",
+    "/quorumlog.v1.EventService/",
+)
 _FIRST_STRICT_RELEASE = (0, 3)
 _SOURCE = Path(__file__).parents[2] / "src"
 

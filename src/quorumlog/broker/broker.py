@@ -83,6 +83,7 @@ from quorumlog.errors import (
     OffsetOutOfRange,
     OutcomeUnknown,
     OutOfOrderSequence,
+    ProducerForgotten,
     Unavailable,
     WrongExpectedOffset,
 )
@@ -1069,6 +1070,17 @@ class Broker:
             OutcomeUnknown: the token may still be stored. The call can be repeated.
         """
         return await self._client_state.fence(topic, partition, token, topic_id)
+
+    def check_producer(
+        self, topic: str, partition: int, producer_id: int, topic_id: TopicId
+    ) -> bool:
+        """Raise ProducerForgotten if this node's replica has forgotten the producer. Returns False
+        if the node has no replica."""
+        group = self.metadata.partition(topic, partition, topic_id).group
+        machine = self._controller.partitions.get(group)
+        if machine is not None and machine.producers.has_forgotten(producer_id):
+            raise ProducerForgotten(0, 0)
+        return machine is not None
 
     async def set_checkpoint(
         self,

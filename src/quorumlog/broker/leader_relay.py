@@ -208,6 +208,62 @@ class LeaderRelay:
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id)
 
+    async def check_producer(
+        self, topic: str, partition: int, producer_id: int, topic_id: TopicId
+    ) -> None:
+        """Raise ProducerForgotten if the partition is known to have forgotten the producer."""
+        check = partial(self._broker.check_producer, topic, partition, producer_id, topic_id)
+        if check():
+            return
+        request = pb.ListOffsetsRequest(
+            topic=topic,
+            partition=partition,
+            start=pb.Start(latest=True),
+            topic_id=topic_id,
+            producer_id=producer_id,
+        )
+
+        async def locally() -> None:
+            self._broker.led(topic, partition, topic_id)  # its error names the leader
+            check()
+
+        async def remotely(address: str, limit_s: float) -> None:
+            await self._calls.call(address, "ListOffsets", request, limit_s)
+
+        await self.at_leader(topic, partition, locally, remotely, topic_id)
+
+    async def checkpoint(
+        self, topic: str, partition: int, name: str, topic_id: TopicId
+    ) -> int | None:
+        """The offset of a checkpoint, or None if the partition does not have it."""
+        request = pb.NotesRequest(topic=topic, partition=partition, topic_id=topic_id)
+
+        async def locally() -> int | None:
+            state = await self._broker.client_state(topic, partition, topic_id)
+            return dict(state.checkpoints_of_clients).get(name)
+
+        async def remotely(address: str, limit_s: float) -> int | None:
+            notes: pb.Notes = await self._calls.call(address, "GetNotes", request, limit_s)
+            return notes.checkpoints.get(name)
+
+        return await self.at_leader(topic, partition, locally, remotely, topic_id)
+
+    async def set_checkpoint(
+        self, topic: str, partition: int, name: str, offset: int, topic_id: TopicId
+    ) -> None:
+        """Like :meth:`Broker.set_checkpoint`, at the leader."""
+        request = pb.SetCheckpointRequest(
+            topic=topic, partition=partition, name=name, offset=offset, topic_id=topic_id
+        )
+
+        async def locally() -> None:
+            await self._broker.set_checkpoint(topic, partition, name, offset, topic_id=topic_id)
+
+        async def remotely(address: str, limit_s: float) -> None:
+            await self._calls.call(address, "SetCheckpoint", request, limit_s)
+
+        await self.at_leader(topic, partition, locally, remotely, topic_id, doubt=Doubt())
+
     async def _append(
         self, topic: str, partition: int, topic_id: TopicId, fencing_token: int, draft: Draft
     ) -> ProduceAck:

@@ -108,7 +108,7 @@ def new_records(
             if not isinstance(event.id, UUID):
                 raise _wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes
-            _add_options(headers, event)
+            add_options(headers, event)
             timestamp = event.timestamp
         else:
             data = types._encode(None, event)
@@ -133,7 +133,7 @@ def _checked_pair(pair: Any) -> tuple[str, object]:
     )
 
 
-def _add_options(headers: dict[str, bytes], event: NewEvent) -> None:
+def add_options(headers: dict[str, bytes], event: NewEvent) -> None:
     if event.metadata:
         headers.update(_metadata_headers(event.metadata))
     if event.correlation_id is not None:

@@ -31,10 +31,11 @@ from quorumlog.http.read_rate import ReadRate
 from quorumlog.http.responses import encode, json_response
 from quorumlog.http.route import Call, Route
 from quorumlog.http.routes import ROUTES
-from quorumlog.http.sessions import Pool, Session
+from quorumlog.http.sessions import Session
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.permissions.rules import READ
+from quorumlog.runtime.pool import Pool
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
 

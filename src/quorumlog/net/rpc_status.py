@@ -6,7 +6,8 @@ and a ``LocalizedMessage`` for proglog's clients. From these, a client creates a
 type.
 
 For clients that do not decode ``google.rpc.Status``, the trailing metadata also contains the reason
-in ``quorumlog-reason``, and the leader's HOST:PORT in ``quorumlog-leader``.
+in ``quorumlog-reason``, the leader's HOST:PORT in ``quorumlog-leader``, and the partition that has
+failed in ``quorumlog-partition``.
 """
 
 from collections.abc import Mapping
@@ -100,6 +101,8 @@ TrailingMetadata = tuple[tuple[str, str | bytes], ...]
 
 
 def code_of(error: QuorumlogError) -> grpc.StatusCode:
+    if error._is_permanent:
+        return grpc.StatusCode.FAILED_PRECONDITION
     return next(STATUS_CODES[kind] for kind in type(error).__mro__ if kind in STATUS_CODES)
 
 
@@ -139,6 +142,8 @@ def _readable_metadata(error: QuorumlogError) -> TrailingMetadata:
     # gRPC accepts only printable ASCII.
     if leader and leader.isascii() and leader.isprintable():
         return reason, ("quorumlog-leader", leader)
+    if error._failed_partition is not None:
+        return reason, ("quorumlog-partition", str(error._failed_partition))
     return (reason,)
 
 

@@ -267,6 +267,7 @@ class Node(KeepsFormerNames):
 
         # Only now do the ports answer, because a request may use any of the parts.
         await self._serve_grpc(sockets.streams)
+        stack.push_async_callback(self._server.gateway.close)
         if sockets.kafka is not None:
             self._serve_kafka(stack, sockets.kafka)
         if sockets.http is not None:
@@ -461,6 +462,7 @@ class Node(KeepsFormerNames):
             config,
             self.name,
             problems.of_nodes,
+            lambda caller, timeout_s: self._own_clients()(caller, timeout_s),
         )
         self._metrics.tenants = self._server.services.tenants
 

@@ -6,7 +6,8 @@ calls ``error_from``, and raises the same class as the node did.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final, cast
+from copy import copy
+from typing import Final, TypeVar, cast
 
 from quorumlog.errors import (
     AssignmentLost,
@@ -41,6 +42,8 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 
+E = TypeVar("E", bound=BaseException)
+
 MAX_TEXT_BYTES: Final = 1000
 """Limit of a message or metadata value in UTF-8. gRPC limits the whole status to 8 KiB, and has the
 message twice: once with three bytes for each byte that is not printable ASCII."""
@@ -56,6 +59,18 @@ def on_wire(error: QuorumlogError) -> QuorumlogError:
     can retry at other nodes.
     """
     return Unavailable(SHUTTING_DOWN) if isinstance(error, Closed) else error
+
+
+def in_partition(error: E, topic: str, partition: int) -> E:
+    """Return ``error`` with the name of its partition, for a call that concerns several."""
+    if not isinstance(error, QuorumlogError):
+        return error
+    named = copy(error)  # other calls may get the same object
+    named.__cause__ = error
+    named._failed_partition = partition
+    if f"{topic}/{partition}" not in str(error):
+        named.args = (f"partition {topic}/{partition}: {error}",)
+    return named
 
 
 def clip(text: str) -> str:

@@ -5,6 +5,7 @@ from bisect import bisect_right
 from dataclasses import replace
 
 import pytest
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
@@ -69,7 +70,7 @@ def message_of(record):
 async def read(service, caller, start, records):
     request = plain_pb2.ReadRequest(topic=DEFAULT_TOPIC, offset=start)
     async for response in service.Read(request, caller):
-        assert response == plain_pb2.ReadResponse(records=response.records)
+        assert not UnknownFieldSet(response)
         records += response.records
     return records
 

@@ -62,12 +62,17 @@ async def replay(cluster, **fields):
 
 
 async def stall(cluster, client, path, *requests):
-    """Make a call, and take no response."""
+    """Make a call, and take no response with records."""
+
+    async def send(response):
+        if not path.endswith("/Read") or plain_pb2.ReadResponse.FromString(response).records:
+            await asyncio.Future()
+
     CLIENT.set(client)
     queue = asyncio.Queue()
     for request in requests:
         queue.put_nowait(request.SerializeToString())
-    await cluster.services.methods[path].stream(queue.get, lambda _: asyncio.Future(), LOCAL_CALLER)
+    await cluster.services.methods[path].stream(queue.get, send, LOCAL_CALLER)
 
 
 @pytest.mark.parametrize("method", ["Consume", "Tail", "ConsumeSelected", "Read"])

@@ -12,6 +12,7 @@ from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb import plain_pb2
 from support.group_members import send, take
 from support.http_calls import Api
+from support.plain_calls import PlainCalls
 from support.scrapes import three_nodes
 from support.waiting import until
 
@@ -134,3 +135,17 @@ async def test_a_reader_over_http_that_is_far_ahead_of_its_rate_is_refused(nodes
         _, message = await api.error("GET /topics/a.t/records")
         assert message.startswith("OVERLOADED: prefix:a.t is")
         await client.delete_quota("prefix:a.t")
+
+
+@pytest.mark.long
+@in_module
+@pytest.mark.parametrize("queue", [None, {}])
+async def test_a_member_over_grpc_costs_its_records_once(nodes, booked, queue):
+    async with open_channel(nodes[0].address) as channel:
+        member = await PlainCalls(channel).join(
+            "a.t", f"is-group-{queue is None}", queue=queue, window=1
+        )
+        for _ in range(RECORDS):
+            await member.send(ack_ids=list(await member.take(1)))
+        await member.leave()
+    assert RECORDS * len(VALUE) < booked["read_bytes_s"] < (RECORDS + 1) * len(VALUE)

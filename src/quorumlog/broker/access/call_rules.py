@@ -136,6 +136,16 @@ def _topic(operation: str, **options: Any) -> CallRule:
     )
 
 
+def _store(operation: str, **options: Any) -> CallRule:
+    """The rule for requests whose ``topic`` the node opens as an event store."""
+    return CallRule(lambda request: _as_client(operation, STORED, request.topic), **options)
+
+
+def _as_client(operation: str, kind: str, name: str) -> Sequence[Need]:
+    """A client describes what it uses, which only a denial can refuse."""
+    return (operation, kind, name), (DESCRIBE, kind, name)
+
+
 def _named(operation: str, **options: Any) -> CallRule:
     """The rule for requests that name a topic or table in their field ``name``."""
     return CallRule(
@@ -280,6 +290,16 @@ def _queue(request: Any) -> Sequence[Need]:
     )
 
 
+def _membership(request: Any) -> Iterator[Need]:
+    if request.HasField("join"):
+        join = request.join
+        yield from _as_client(READ, STORED, join.topic)
+        yield from _as_client(READ, GROUP, join.group)
+        yield WRITE, GROUP, join.group
+        if join.HasField("queue"):
+            yield from _as_client(READ, STORED, dead_letter_topic(join.topic, join.group))
+
+
 def _list_transactions(request: Any) -> Sequence[Need]:
     """A list of all ids leaves out those that the caller may not describe."""
     name = request.transactional_id
@@ -352,6 +372,17 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Read": _topic(READ, waits=True, cost=costs.PLAIN_READS),
         "ReadFiltered": _topic(READ, waits=True, cost=costs.PLAIN_READS),
         "NewProducer": _PRODUCER_ID,
+        "GetCheckpoint": _topic(DESCRIBE, cost=costs.REQUEST),
+        "CommitCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
+    },
+    # These two make further calls with the caller's credentials, to which their own rules apply.
+    "quorumlog.v1.GroupService": {
+        "JoinGroup": CallRule(_membership, waits=True, cost=costs.MEMBERSHIP),
+    },
+    "quorumlog.v1.EventService": {
+        "AppendEvents": _store(WRITE, cost=costs.CHARGED_AT_LEADER),
+        "ReadStream": _store(READ, cost=costs.PLAIN_READS),
+        "ReadEvents": _store(READ, waits=True, cost=costs.PLAIN_READS),
     },
     "quorumlog.v1.Admin": {
         "CreateTopic": CallRule(_create_topic, is_audited=True, cost=costs.CREATION),

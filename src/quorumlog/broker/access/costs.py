@@ -74,6 +74,12 @@ def _vital(name_field: str = "") -> CostRule:
     return CostRule(cost)
 
 
+def _membership(request: Any, size_bytes: int) -> Cost:
+    if request.HasField("join"):
+        return _read(request.join, size_bytes)
+    return Cost([("", 0)], is_vital=True)
+
+
 def _table_read(request: Any, size_bytes: int) -> Cost:
     """The members of a consumer group learn their partitions by reading the group's table."""
     is_group = request.table.startswith(GROUP_TABLES)
@@ -118,6 +124,9 @@ TABLE_WRITES: Final = CostRule(_table_write)
 # PLAIN is the service `quorumlog.v1.Records`, and PROGLOG is `log.v1.Log`, which has one topic.
 PLAIN_WRITES: Final = CostRule(_write, PLAIN_HOLD_S)
 PLAIN_READS: Final = CostRule(_read, PLAIN_HOLD_S)
+MEMBERSHIP: Final = CostRule(_membership, PLAIN_HOLD_S)
+CHARGED_AT_LEADER: Final = CostRule(None)
+"""For a request that the node passes on with the credentials of its caller."""
 PROGLOG_WRITES: Final = CostRule(lambda request, size: Cost([(DEFAULT_TOPIC, size)]), PLAIN_HOLD_S)
 PROGLOG_READS: Final = CostRule(
     lambda request, size: Cost([(DEFAULT_TOPIC, 0)], reads=True), PLAIN_HOLD_S

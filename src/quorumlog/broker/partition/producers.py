@@ -125,6 +125,9 @@ class ProducerTable:
         )
         return max((producer_id for producer_id, _ in forgotten if producer_id < limit), default=0)
 
+    def has_forgotten(self, producer_id: int) -> bool:
+        return producer_id <= self.forgotten_through and self.entries.get(producer_id) is None
+
     def forget_before(self, offset: int, forgotten_through: int) -> None:
         """Forget the batches whose records are all before ``offset``, and the producers that have
         no other batches. ``forgotten_through`` is the largest id that was ever forgotten this
@@ -187,7 +190,7 @@ class ProducerTable:
             return None
         entry = self.entries.get(producer_id)
         if entry is None:
-            if producer_id <= self.forgotten_through:
+            if self.has_forgotten(producer_id):
                 raise ProducerForgotten(0, sequence)
             _check_next(0, sequence)
             return None

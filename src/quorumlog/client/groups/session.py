@@ -328,6 +328,11 @@ class Session:
         self._has_ended.set()
         self._on_end(error)
 
+    async def raise_at_end(self) -> None:
+        """Wait until the session has ended, and raise the cause."""
+        await self._has_ended.wait()
+        raise self.error or AssignmentLost(self.group)
+
     async def close(self) -> None:
         """Give back what no handler has begun, send all outcomes, and leave the group."""
         self._leave()

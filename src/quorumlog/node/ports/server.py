@@ -17,11 +17,13 @@ from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
+from quorumlog.gateway.services import GatewayServices, NewClient
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.channels import Endpoint, check_grpc, listen_at
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.config import NodeConfig
+from quorumlog.protocol._pb import plain_pb2
 from quorumlog.runtime.metrics import RequestMetrics
 
 _READINESS: Final = (
@@ -29,6 +31,8 @@ _READINESS: Final = (
     "readiness",
     "quorumlog.v1.Log",
     "quorumlog.v1.Records",
+    "quorumlog.v1.GroupService",
+    "quorumlog.v1.EventService",
     "quorumlog.v1.Admin",
     "quorumlog.tables.v1.Tables",
     "log.v1.Log",
@@ -77,6 +81,7 @@ class NodeServer:
         config: NodeConfig,
         name: str,
         problems: AskProblems,
+        new_client: NewClient,
     ) -> None:
         """Create ``services``, and begin to answer calls.
 
@@ -90,6 +95,9 @@ class NodeServer:
         self.services = services = Services(
             broker, gate, limits, calls, name, problems, release=release, requests=self.requests
         )
+        self.gateway = GatewayServices(services, new_client)
+        for service in ("GroupService", "EventService"):
+            services.add(plain_pb2.DESCRIPTOR.services_by_name[service], self.gateway)
         services.add(PEER, PeerService(peer_port))
         services.add(HEALTH, self._health)
         server.add_generic_rpc_handlers([GrpcHandlers(services, replication, listener)])

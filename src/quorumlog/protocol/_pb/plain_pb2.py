@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"quorumlog/protocol/_pb/plain.proto\x12\x0cquorumlog.v1\"\x8b\x02\n\x06Record\x12\x10\n\x03key\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x12\n\x05value\x18\x02 \x01(\x0cH\x01\x88\x01\x01\x12\x32\n\x07headers\x18\x03 \x03(\x0b\x32!.quorumlog.v1.Record.HeadersEntry\x12\x1a\n\revent_time_ms\x18\t \x01(\x12H\x02\x88\x01\x01\x12\x11\n\tpartition\x18\x04 \x01(\r\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x14\n\x0ctimestamp_ms\x18\x06 \x01(\x04\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x06\n\x04_keyB\x08\n\x06_valueB\x10\n\x0e_event_time_ms\"\xaf\x01\n\rAppendRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12%\n\x07records\x18\x02 \x03(\x0b\x32\x14.quorumlog.v1.Record\x12\x16\n\tpartition\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x0bproducer_id\x18\x04 \x01(\x04\x12\x16\n\x0erequest_number\x18\x05 \x01(\r\x12\x15\n\rfencing_token\x18\x06 \x01(\x04\x42\x0c\n\n_partition\"V\n\x0e\x41ppendResponse\x12)\n\tpositions\x18\x01 \x03(\x0b\x32\x16.quorumlog.v1.Position\x12\x19\n\x11keeps_event_times\x18\x02 \x01(\x08\"-\n\x08Position\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\xc9\x02\n\x0bReadRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x16\n\tpartition\x18\x02 \x01(\rH\x01\x88\x01\x01\x12\x10\n\x06offset\x18\x03 \x01(\x04H\x00\x12\x16\n\x0ctimestamp_ms\x18\x04 \x01(\x04H\x00\x12\x10\n\x06latest\x18\x05 \x01(\x08H\x00\x12@\n\x0cnext_offsets\x18\x06 \x03(\x0b\x32*.quorumlog.v1.ReadRequest.NextOffsetsEntry\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12\x10\n\x08topic_id\x18\x08 \x01(\x06\x12(\n\x06\x66ilter\x18\t \x01(\x0b\x32\x18.quorumlog.v1.ReadFilter\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\x07\n\x05startB\x0c\n\n_partition\"\x94\x01\n\nReadFilter\x12\x15\n\x08since_ms\x18\x01 \x01(\x12H\x00\x88\x01\x01\x12\x16\n\tbefore_ms\x18\x02 \x01(\x12H\x01\x88\x01\x01\x12\x10\n\x03key\x18\x03 \x01(\x0cH\x02\x88\x01\x01\x12\x15\n\x08\x63ontains\x18\x04 \x01(\x0cH\x03\x88\x01\x01\x42\x0b\n\t_since_msB\x0c\n\n_before_msB\x06\n\x04_keyB\x0b\n\t_contains\"\xac\x01\n\x0cReadResponse\x12%\n\x07records\x18\x01 \x03(\x0b\x32\x14.quorumlog.v1.Record\x12\x41\n\x0cnext_offsets\x18\x02 \x03(\x0b\x32+.quorumlog.v1.ReadResponse.NextOffsetsEntry\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x14\n\x12NewProducerRequest\"*\n\x13NewProducerResponse\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\x32\xac\x02\n\x07Records\x12\x43\n\x06\x41ppend\x12\x1b.quorumlog.v1.AppendRequest\x1a\x1c.quorumlog.v1.AppendResponse\x12?\n\x04Read\x12\x19.quorumlog.v1.ReadRequest\x1a\x1a.quorumlog.v1.ReadResponse0\x01\x12G\n\x0cReadFiltered\x12\x19.quorumlog.v1.ReadRequest\x1a\x1a.quorumlog.v1.ReadResponse0\x01\x12R\n\x0bNewProducer\x12 .quorumlog.v1.NewProducerRequest\x1a!.quorumlog.v1.NewProducerResponseB*\n\x0cquorumlog.v1P\x01Z\x18quorumlog/v1;quorumlogv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"quorumlog/protocol/_pb/plain.proto\x12\x0cquorumlog.v1\"\x8b\x02\n\x06Record\x12\x10\n\x03key\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x12\n\x05value\x18\x02 \x01(\x0cH\x01\x88\x01\x01\x12\x32\n\x07headers\x18\x03 \x03(\x0b\x32!.quorumlog.v1.Record.HeadersEntry\x12\x1a\n\revent_time_ms\x18\t \x01(\x12H\x02\x88\x01\x01\x12\x11\n\tpartition\x18\x04 \x01(\r\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x14\n\x0ctimestamp_ms\x18\x06 \x01(\x04\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x06\n\x04_keyB\x08\n\x06_valueB\x10\n\x0e_event_time_ms\"\xaf\x01\n\rAppendRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12%\n\x07records\x18\x02 \x03(\x0b\x32\x14.quorumlog.v1.Record\x12\x16\n\tpartition\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x0bproducer_id\x18\x04 \x01(\x04\x12\x16\n\x0erequest_number\x18\x05 \x01(\r\x12\x15\n\rfencing_token\x18\x06 \x01(\x04\x42\x0c\n\n_partition\"V\n\x0e\x41ppendResponse\x12)\n\tpositions\x18\x01 \x03(\x0b\x32\x16.quorumlog.v1.Position\x12\x19\n\x11keeps_event_times\x18\x02 \x01(\x08\"-\n\x08Position\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\xc9\x02\n\x0bReadRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x16\n\tpartition\x18\x02 \x01(\rH\x01\x88\x01\x01\x12\x10\n\x06offset\x18\x03 \x01(\x04H\x00\x12\x16\n\x0ctimestamp_ms\x18\x04 \x01(\x04H\x00\x12\x10\n\x06latest\x18\x05 \x01(\x08H\x00\x12@\n\x0cnext_offsets\x18\x06 \x03(\x0b\x32*.quorumlog.v1.ReadRequest.NextOffsetsEntry\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12\x10\n\x08topic_id\x18\x08 \x01(\x06\x12(\n\x06\x66ilter\x18\t \x01(\x0b\x32\x18.quorumlog.v1.ReadFilter\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\x07\n\x05startB\x0c\n\n_partition\"\x94\x01\n\nReadFilter\x12\x15\n\x08since_ms\x18\x01 \x01(\x12H\x00\x88\x01\x01\x12\x16\n\tbefore_ms\x18\x02 \x01(\x12H\x01\x88\x01\x01\x12\x10\n\x03key\x18\x03 \x01(\x0cH\x02\x88\x01\x01\x12\x15\n\x08\x63ontains\x18\x04 \x01(\x0cH\x03\x88\x01\x01\x42\x0b\n\t_since_msB\x0c\n\n_before_msB\x06\n\x04_keyB\x0b\n\t_contains\"\xbe\x01\n\x0cReadResponse\x12%\n\x07records\x18\x01 \x03(\x0b\x32\x14.quorumlog.v1.Record\x12\x41\n\x0cnext_offsets\x18\x02 \x03(\x0b\x32+.quorumlog.v1.ReadResponse.NextOffsetsEntry\x12\x10\n\x08topic_id\x18\x03 \x01(\x06\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x14\n\x12NewProducerRequest\"*\n\x13NewProducerResponse\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\"3\n\x14GetCheckpointRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xa9\x01\n\x15GetCheckpointResponse\x12J\n\x0cnext_offsets\x18\x01 \x03(\x0b\x32\x34.quorumlog.v1.GetCheckpointResponse.NextOffsetsEntry\x12\x10\n\x08topic_id\x18\x02 \x01(\x06\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xca\x01\n\x17\x43ommitCheckpointRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12L\n\x0cnext_offsets\x18\x03 \x03(\x0b\x32\x36.quorumlog.v1.CommitCheckpointRequest.NextOffsetsEntry\x12\x10\n\x08topic_id\x18\x04 \x01(\x06\x1a\x32\n\x10NextOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\x1a\n\x18\x43ommitCheckpointResponse\"\xae\x03\n\x10JoinGroupRequest\x12\x31\n\x04join\x18\x01 \x01(\x0b\x32#.quorumlog.v1.JoinGroupRequest.Join\x12\x13\n\x0b\x61\x63k_through\x18\x02 \x01(\x04\x12\x0f\n\x07\x61\x63k_ids\x18\x03 \x03(\x04\x12\x38\n\x08\x66\x61ilures\x18\x04 \x03(\x0b\x32&.quorumlog.v1.JoinGroupRequest.Failure\x1a\x8d\x01\n\x04Join\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x33\n\x05queue\x18\x03 \x01(\x0b\x32$.quorumlog.v1.JoinGroupRequest.Queue\x12\x0e\n\x06latest\x18\x04 \x01(\x08\x12\x0e\n\x06window\x18\x05 \x01(\r\x12\x12\n\ntimeout_ms\x18\x06 \x01(\r\x1a.\n\x05Queue\x12\x14\n\x0cmax_attempts\x18\x01 \x01(\r\x12\x0f\n\x07ordered\x18\x02 \x01(\x08\x1aG\n\x07\x46\x61ilure\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x10\n\x08\x64\x65lay_ms\x18\x03 \x01(\x04\x12\x0e\n\x06reject\x18\x04 \x01(\x08\"\xc0\x01\n\x11JoinGroupResponse\x12%\n\x07records\x18\x01 \x03(\x0b\x32\x14.quorumlog.v1.Record\x12\x10\n\x08\x66irst_id\x18\x02 \x01(\x04\x12\x10\n\x08\x61ttempts\x18\x03 \x03(\r\x12>\n\nassignment\x18\x04 \x01(\x0b\x32*.quorumlog.v1.JoinGroupResponse.Assignment\x1a \n\nAssignment\x12\x12\n\npartitions\x18\x01 \x03(\r\"\xea\x02\n\x05\x45vent\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\r\n\x05\x63odec\x18\x04 \x01(\t\x12\x0e\n\x06schema\x18\x05 \x01(\r\x12\x33\n\x08metadata\x18\x06 \x03(\x0b\x32!.quorumlog.v1.Event.MetadataEntry\x12\x16\n\x0e\x63orrelation_id\x18\x07 \x01(\t\x12\x14\n\x0c\x63\x61usation_id\x18\x08 \x01(\t\x12\x1a\n\revent_time_ms\x18\t \x01(\x12H\x00\x88\x01\x01\x12\x0f\n\x07subject\x18\n \x01(\t\x12\x0e\n\x06stream\x18\x0b \x01(\t\x12\x0f\n\x07version\x18\x0c \x01(\x04\x12\x10\n\x08position\x18\r \x01(\x04\x12\x14\n\x0ctimestamp_ms\x18\x0e \x01(\x04\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x10\n\x0e_event_time_ms\"\x8d\x01\n\x13\x41ppendEventsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x0e\n\x06stream\x18\x02 \x01(\t\x12#\n\x06\x65vents\x18\x03 \x03(\x0b\x32\x13.quorumlog.v1.Event\x12\x1d\n\x10\x65xpected_version\x18\x04 \x01(\x12H\x00\x88\x01\x01\x42\x13\n\x11_expected_version\"O\n\x14\x41ppendEventsResponse\x12\x0f\n\x07version\x18\x01 \x01(\x12\x12\x10\n\x08position\x18\x02 \x01(\x04\x12\x14\n\x0cis_duplicate\x18\x03 \x01(\x08\"H\n\x11ReadStreamRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x0e\n\x06stream\x18\x02 \x01(\t\x12\x14\n\x0c\x66rom_version\x18\x03 \x01(\x04\"\\\n\x12ReadStreamResponse\x12#\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x13.quorumlog.v1.Event\x12\x0f\n\x07version\x18\x02 \x01(\x12\x12\x10\n\x08has_more\x18\x03 \x01(\x08\"\xa2\x01\n\x11ReadEventsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\x08position\x18\x02 \x01(\x04H\x00\x12\x10\n\x06latest\x18\x03 \x01(\x08H\x00\x12\x0e\n\x06\x66ollow\x18\x04 \x01(\x08\x12\x10\n\x08topic_id\x18\x05 \x01(\x06\x12\x0e\n\x06stream\x18\x06 \x01(\t\x12\x0e\n\x06prefix\x18\x07 \x01(\t\x12\r\n\x05types\x18\x08 \x03(\tB\x07\n\x05start\"x\n\x12ReadEventsResponse\x12#\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x13.quorumlog.v1.Event\x12\x15\n\rnext_position\x18\x02 \x01(\x04\x12\x10\n\x08topic_id\x18\x03 \x01(\x06\x12\x14\n\x0cis_caught_up\x18\x04 \x01(\x08\x32\xe9\x03\n\x07Records\x12\x43\n\x06\x41ppend\x12\x1b.quorumlog.v1.AppendRequest\x1a\x1c.quorumlog.v1.AppendResponse\x12?\n\x04Read\x12\x19.quorumlog.v1.ReadRequest\x1a\x1a.quorumlog.v1.ReadResponse0\x01\x12G\n\x0cReadFiltered\x12\x19.quorumlog.v1.ReadRequest\x1a\x1a.quorumlog.v1.ReadResponse0\x01\x12R\n\x0bNewProducer\x12 .quorumlog.v1.NewProducerRequest\x1a!.quorumlog.v1.NewProducerResponse\x12X\n\rGetCheckpoint\x12\".quorumlog.v1.GetCheckpointRequest\x1a#.quorumlog.v1.GetCheckpointResponse\x12\x61\n\x10\x43ommitCheckpoint\x12%.quorumlog.v1.CommitCheckpointRequest\x1a&.quorumlog.v1.CommitCheckpointResponse2`\n\x0cGroupService\x12P\n\tJoinGroup\x12\x1e.quorumlog.v1.JoinGroupRequest\x1a\x1f.quorumlog.v1.JoinGroupResponse(\x01\x30\x01\x32\x89\x02\n\x0c\x45ventService\x12U\n\x0c\x41ppendEvents\x12!.quorumlog.v1.AppendEventsRequest\x1a\".quorumlog.v1.AppendEventsResponse\x12O\n\nReadStream\x12\x1f.quorumlog.v1.ReadStreamRequest\x1a .quorumlog.v1.ReadStreamResponse\x12Q\n\nReadEvents\x12\x1f.quorumlog.v1.ReadEventsRequest\x1a .quorumlog.v1.ReadEventsResponse0\x01\x42*\n\x0cquorumlog.v1P\x01Z\x18quorumlog/v1;quorumlogv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,6 +38,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_READREQUEST_NEXTOFFSETSENTRY']._serialized_options = b'8\001'
   _globals['_READRESPONSE_NEXTOFFSETSENTRY']._loaded_options = None
   _globals['_READRESPONSE_NEXTOFFSETSENTRY']._serialized_options = b'8\001'
+  _globals['_GETCHECKPOINTRESPONSE_NEXTOFFSETSENTRY']._loaded_options = None
+  _globals['_GETCHECKPOINTRESPONSE_NEXTOFFSETSENTRY']._serialized_options = b'8\001'
+  _globals['_COMMITCHECKPOINTREQUEST_NEXTOFFSETSENTRY']._loaded_options = None
+  _globals['_COMMITCHECKPOINTREQUEST_NEXTOFFSETSENTRY']._serialized_options = b'8\001'
+  _globals['_EVENT_METADATAENTRY']._loaded_options = None
+  _globals['_EVENT_METADATAENTRY']._serialized_options = b'8\001'
   _globals['_RECORD']._serialized_start=53
   _globals['_RECORD']._serialized_end=320
   _globals['_RECORD_HEADERSENTRY']._serialized_start=238
@@ -55,13 +61,57 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_READFILTER']._serialized_start=968
   _globals['_READFILTER']._serialized_end=1116
   _globals['_READRESPONSE']._serialized_start=1119
-  _globals['_READRESPONSE']._serialized_end=1291
+  _globals['_READRESPONSE']._serialized_end=1309
   _globals['_READRESPONSE_NEXTOFFSETSENTRY']._serialized_start=892
   _globals['_READRESPONSE_NEXTOFFSETSENTRY']._serialized_end=942
-  _globals['_NEWPRODUCERREQUEST']._serialized_start=1293
-  _globals['_NEWPRODUCERREQUEST']._serialized_end=1313
-  _globals['_NEWPRODUCERRESPONSE']._serialized_start=1315
-  _globals['_NEWPRODUCERRESPONSE']._serialized_end=1357
-  _globals['_RECORDS']._serialized_start=1360
-  _globals['_RECORDS']._serialized_end=1660
+  _globals['_NEWPRODUCERREQUEST']._serialized_start=1311
+  _globals['_NEWPRODUCERREQUEST']._serialized_end=1331
+  _globals['_NEWPRODUCERRESPONSE']._serialized_start=1333
+  _globals['_NEWPRODUCERRESPONSE']._serialized_end=1375
+  _globals['_GETCHECKPOINTREQUEST']._serialized_start=1377
+  _globals['_GETCHECKPOINTREQUEST']._serialized_end=1428
+  _globals['_GETCHECKPOINTRESPONSE']._serialized_start=1431
+  _globals['_GETCHECKPOINTRESPONSE']._serialized_end=1600
+  _globals['_GETCHECKPOINTRESPONSE_NEXTOFFSETSENTRY']._serialized_start=892
+  _globals['_GETCHECKPOINTRESPONSE_NEXTOFFSETSENTRY']._serialized_end=942
+  _globals['_COMMITCHECKPOINTREQUEST']._serialized_start=1603
+  _globals['_COMMITCHECKPOINTREQUEST']._serialized_end=1805
+  _globals['_COMMITCHECKPOINTREQUEST_NEXTOFFSETSENTRY']._serialized_start=892
+  _globals['_COMMITCHECKPOINTREQUEST_NEXTOFFSETSENTRY']._serialized_end=942
+  _globals['_COMMITCHECKPOINTRESPONSE']._serialized_start=1807
+  _globals['_COMMITCHECKPOINTRESPONSE']._serialized_end=1833
+  _globals['_JOINGROUPREQUEST']._serialized_start=1836
+  _globals['_JOINGROUPREQUEST']._serialized_end=2266
+  _globals['_JOINGROUPREQUEST_JOIN']._serialized_start=2004
+  _globals['_JOINGROUPREQUEST_JOIN']._serialized_end=2145
+  _globals['_JOINGROUPREQUEST_QUEUE']._serialized_start=2147
+  _globals['_JOINGROUPREQUEST_QUEUE']._serialized_end=2193
+  _globals['_JOINGROUPREQUEST_FAILURE']._serialized_start=2195
+  _globals['_JOINGROUPREQUEST_FAILURE']._serialized_end=2266
+  _globals['_JOINGROUPRESPONSE']._serialized_start=2269
+  _globals['_JOINGROUPRESPONSE']._serialized_end=2461
+  _globals['_JOINGROUPRESPONSE_ASSIGNMENT']._serialized_start=2429
+  _globals['_JOINGROUPRESPONSE_ASSIGNMENT']._serialized_end=2461
+  _globals['_EVENT']._serialized_start=2464
+  _globals['_EVENT']._serialized_end=2826
+  _globals['_EVENT_METADATAENTRY']._serialized_start=2761
+  _globals['_EVENT_METADATAENTRY']._serialized_end=2808
+  _globals['_APPENDEVENTSREQUEST']._serialized_start=2829
+  _globals['_APPENDEVENTSREQUEST']._serialized_end=2970
+  _globals['_APPENDEVENTSRESPONSE']._serialized_start=2972
+  _globals['_APPENDEVENTSRESPONSE']._serialized_end=3051
+  _globals['_READSTREAMREQUEST']._serialized_start=3053
+  _globals['_READSTREAMREQUEST']._serialized_end=3125
+  _globals['_READSTREAMRESPONSE']._serialized_start=3127
+  _globals['_READSTREAMRESPONSE']._serialized_end=3219
+  _globals['_READEVENTSREQUEST']._serialized_start=3222
+  _globals['_READEVENTSREQUEST']._serialized_end=3384
+  _globals['_READEVENTSRESPONSE']._serialized_start=3386
+  _globals['_READEVENTSRESPONSE']._serialized_end=3506
+  _globals['_RECORDS']._serialized_start=3509
+  _globals['_RECORDS']._serialized_end=3998
+  _globals['_GROUPSERVICE']._serialized_start=4000
+  _globals['_GROUPSERVICE']._serialized_end=4096
+  _globals['_EVENTSERVICE']._serialized_start=4099
+  _globals['_EVENTSERVICE']._serialized_end=4364
 # @@protoc_insertion_point(module_scope)

@@ -105,7 +105,7 @@ class ReadFilter(_message.Message):
     def __init__(self, since_ms: _Optional[int] = ..., before_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., contains: _Optional[bytes] = ...) -> None: ...
 
 class ReadResponse(_message.Message):
-    __slots__ = ("records", "next_offsets")
+    __slots__ = ("records", "next_offsets", "topic_id")
     class NextOffsetsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -115,9 +115,11 @@ class ReadResponse(_message.Message):
         def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     NEXT_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[Record]
     next_offsets: _containers.ScalarMap[int, int]
-    def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., next_offsets: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    topic_id: int
+    def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., next_offsets: _Optional[_Mapping[int, int]] = ..., topic_id: _Optional[int] = ...) -> None: ...
 
 class NewProducerRequest(_message.Message):
     __slots__ = ()
@@ -128,3 +130,224 @@ class NewProducerResponse(_message.Message):
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     producer_id: int
     def __init__(self, producer_id: _Optional[int] = ...) -> None: ...
+
+class GetCheckpointRequest(_message.Message):
+    __slots__ = ("topic", "name")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    name: str
+    def __init__(self, topic: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class GetCheckpointResponse(_message.Message):
+    __slots__ = ("next_offsets", "topic_id")
+    class NextOffsetsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    NEXT_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    next_offsets: _containers.ScalarMap[int, int]
+    topic_id: int
+    def __init__(self, next_offsets: _Optional[_Mapping[int, int]] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class CommitCheckpointRequest(_message.Message):
+    __slots__ = ("topic", "name", "next_offsets", "topic_id")
+    class NextOffsetsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    name: str
+    next_offsets: _containers.ScalarMap[int, int]
+    topic_id: int
+    def __init__(self, topic: _Optional[str] = ..., name: _Optional[str] = ..., next_offsets: _Optional[_Mapping[int, int]] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class CommitCheckpointResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class JoinGroupRequest(_message.Message):
+    __slots__ = ("join", "ack_through", "ack_ids", "failures")
+    class Join(_message.Message):
+        __slots__ = ("topic", "group", "queue", "latest", "window", "timeout_ms")
+        TOPIC_FIELD_NUMBER: _ClassVar[int]
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        QUEUE_FIELD_NUMBER: _ClassVar[int]
+        LATEST_FIELD_NUMBER: _ClassVar[int]
+        WINDOW_FIELD_NUMBER: _ClassVar[int]
+        TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+        topic: str
+        group: str
+        queue: JoinGroupRequest.Queue
+        latest: bool
+        window: int
+        timeout_ms: int
+        def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., queue: _Optional[_Union[JoinGroupRequest.Queue, _Mapping]] = ..., latest: bool = ..., window: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+    class Queue(_message.Message):
+        __slots__ = ("max_attempts", "ordered")
+        MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+        ORDERED_FIELD_NUMBER: _ClassVar[int]
+        max_attempts: int
+        ordered: bool
+        def __init__(self, max_attempts: _Optional[int] = ..., ordered: bool = ...) -> None: ...
+    class Failure(_message.Message):
+        __slots__ = ("id", "reason", "delay_ms", "reject")
+        ID_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+        REJECT_FIELD_NUMBER: _ClassVar[int]
+        id: int
+        reason: str
+        delay_ms: int
+        reject: bool
+        def __init__(self, id: _Optional[int] = ..., reason: _Optional[str] = ..., delay_ms: _Optional[int] = ..., reject: bool = ...) -> None: ...
+    JOIN_FIELD_NUMBER: _ClassVar[int]
+    ACK_THROUGH_FIELD_NUMBER: _ClassVar[int]
+    ACK_IDS_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    join: JoinGroupRequest.Join
+    ack_through: int
+    ack_ids: _containers.RepeatedScalarFieldContainer[int]
+    failures: _containers.RepeatedCompositeFieldContainer[JoinGroupRequest.Failure]
+    def __init__(self, join: _Optional[_Union[JoinGroupRequest.Join, _Mapping]] = ..., ack_through: _Optional[int] = ..., ack_ids: _Optional[_Iterable[int]] = ..., failures: _Optional[_Iterable[_Union[JoinGroupRequest.Failure, _Mapping]]] = ...) -> None: ...
+
+class JoinGroupResponse(_message.Message):
+    __slots__ = ("records", "first_id", "attempts", "assignment")
+    class Assignment(_message.Message):
+        __slots__ = ("partitions",)
+        PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+        partitions: _containers.RepeatedScalarFieldContainer[int]
+        def __init__(self, partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_ID_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    ASSIGNMENT_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[Record]
+    first_id: int
+    attempts: _containers.RepeatedScalarFieldContainer[int]
+    assignment: JoinGroupResponse.Assignment
+    def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., first_id: _Optional[int] = ..., attempts: _Optional[_Iterable[int]] = ..., assignment: _Optional[_Union[JoinGroupResponse.Assignment, _Mapping]] = ...) -> None: ...
+
+class Event(_message.Message):
+    __slots__ = ("id", "type", "data", "codec", "schema", "metadata", "correlation_id", "causation_id", "event_time_ms", "subject", "stream", "version", "position", "timestamp_ms")
+    class MetadataEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ID_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    CODEC_FIELD_NUMBER: _ClassVar[int]
+    SCHEMA_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    CORRELATION_ID_FIELD_NUMBER: _ClassVar[int]
+    CAUSATION_ID_FIELD_NUMBER: _ClassVar[int]
+    EVENT_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    type: str
+    data: bytes
+    codec: str
+    schema: int
+    metadata: _containers.ScalarMap[str, str]
+    correlation_id: str
+    causation_id: str
+    event_time_ms: int
+    subject: str
+    stream: str
+    version: int
+    position: int
+    timestamp_ms: int
+    def __init__(self, id: _Optional[str] = ..., type: _Optional[str] = ..., data: _Optional[bytes] = ..., codec: _Optional[str] = ..., schema: _Optional[int] = ..., metadata: _Optional[_Mapping[str, str]] = ..., correlation_id: _Optional[str] = ..., causation_id: _Optional[str] = ..., event_time_ms: _Optional[int] = ..., subject: _Optional[str] = ..., stream: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., timestamp_ms: _Optional[int] = ...) -> None: ...
+
+class AppendEventsRequest(_message.Message):
+    __slots__ = ("topic", "stream", "events", "expected_version")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_VERSION_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    stream: str
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    expected_version: int
+    def __init__(self, topic: _Optional[str] = ..., stream: _Optional[str] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., expected_version: _Optional[int] = ...) -> None: ...
+
+class AppendEventsResponse(_message.Message):
+    __slots__ = ("version", "position", "is_duplicate")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    IS_DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    position: int
+    is_duplicate: bool
+    def __init__(self, version: _Optional[int] = ..., position: _Optional[int] = ..., is_duplicate: bool = ...) -> None: ...
+
+class ReadStreamRequest(_message.Message):
+    __slots__ = ("topic", "stream", "from_version")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    FROM_VERSION_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    stream: str
+    from_version: int
+    def __init__(self, topic: _Optional[str] = ..., stream: _Optional[str] = ..., from_version: _Optional[int] = ...) -> None: ...
+
+class ReadStreamResponse(_message.Message):
+    __slots__ = ("events", "version", "has_more")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    version: int
+    has_more: bool
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., version: _Optional[int] = ..., has_more: bool = ...) -> None: ...
+
+class ReadEventsRequest(_message.Message):
+    __slots__ = ("topic", "position", "latest", "follow", "topic_id", "stream", "prefix", "types")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
+    FOLLOW_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    TYPES_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    position: int
+    latest: bool
+    follow: bool
+    topic_id: int
+    stream: str
+    prefix: str
+    types: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topic: _Optional[str] = ..., position: _Optional[int] = ..., latest: bool = ..., follow: bool = ..., topic_id: _Optional[int] = ..., stream: _Optional[str] = ..., prefix: _Optional[str] = ..., types: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ReadEventsResponse(_message.Message):
+    __slots__ = ("events", "next_position", "topic_id", "is_caught_up")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_POSITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    next_position: int
+    topic_id: int
+    is_caught_up: bool
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., next_position: _Optional[int] = ..., topic_id: _Optional[int] = ..., is_caught_up: bool = ...) -> None: ...

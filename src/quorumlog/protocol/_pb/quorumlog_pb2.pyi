@@ -486,7 +486,7 @@ class ConsumeSelectedResponse(_message.Message):
     def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class ListOffsetsRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "topic_id", "more_partitions", "records_before", "count_from")
+    __slots__ = ("topic", "partition", "start", "topic_id", "more_partitions", "records_before", "count_from", "producer_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -494,6 +494,7 @@ class ListOffsetsRequest(_message.Message):
     MORE_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_BEFORE_FIELD_NUMBER: _ClassVar[int]
     COUNT_FROM_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
@@ -501,7 +502,8 @@ class ListOffsetsRequest(_message.Message):
     more_partitions: _containers.RepeatedScalarFieldContainer[int]
     records_before: int
     count_from: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ..., records_before: _Optional[int] = ..., count_from: _Optional[_Iterable[int]] = ...) -> None: ...
+    producer_id: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ..., records_before: _Optional[int] = ..., count_from: _Optional[_Iterable[int]] = ..., producer_id: _Optional[int] = ...) -> None: ...
 
 class ListOffsetsResponse(_message.Message):
     __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms", "more", "is_counted", "may_have_holes", "unread", "losses")

@@ -1,0 +1,155 @@
+"""Converts fetched batches to the records of ``plain.proto``, in short steps."""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorumlog.broker.response_memory import (
+    SMALL_BYTES,
+    Hold,
+    ResponseMemory,
+)
+from quorumlog.broker.values import Fetch
+from quorumlog.errors import (
+    CodecUnavailable,
+    InvalidBatch,
+    ProtocolError,
+)
+from quorumlog.log._pb.columns_pb2 import EncodedBatch
+from quorumlog.log.format.page import pages_of
+from quorumlog.log.format.page_slices import PageSlice, slices_of
+from quorumlog.log.format.records import parse_plain
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.varints import varint
+
+_SLICE_BYTES: Final = 128 * 1024
+"""So much is converted in one step, unless a single record is larger."""
+
+_POSITION_BYTES: Final = 24
+"""What its partition, offset and time add to a record in a response."""
+
+_MAX_EXPANSION: Final = 4
+"""Of compressed batches, about this many times the size of a read is kept. The rest is read again.
+"""
+
+_OFFSET_HEADS: Final = [bytes([0x28, 0x80 | low]) for low in range(128)]
+"""The tag of ``Record.offset`` with the first byte of its varint, by the lowest seven bits."""
+_NULL_HEADER: Final = b"\x18\x01"
+"""``Header.is_null``, which Kafka producers can set."""
+
+
+class PlainRecords(NamedTuple):
+    """Consecutive records of one partition, perhaps none, and the offset at which to continue.
+
+    Attributes:
+        encoded: the records as field 1 of a message.
+    """
+
+    partition: int
+    next_offset: int
+    offsets: Sequence[int] = ()
+    encoded: bytes = b""
+
+    def split(self, count: int) -> "tuple[PlainRecords, PlainRecords | None]":
+        """Return the first ``count`` records, and the rest if there is any."""
+        if count >= len(self.offsets):
+            return self, None
+        records = EncodedBatch.FromString(self.encoded).records[:count]
+        encoded = EncodedBatch(records=records).SerializeToString()
+        first = PlainRecords(self.partition, self.offsets[count], self.offsets[:count], encoded)
+        rest = self._replace(offsets=self.offsets[count:], encoded=self.encoded[len(encoded) :])
+        return first, rest
+
+
+async def held_slices(
+    memory: ResponseMemory, hold: Hold, fetch: Fetch, start: int, end: int | None = None
+) -> tuple[deque[PageSlice], int]:
+    """Return the first of :func:`fetched_slices`, and the offset after them. For a slow client,
+    they take less memory than that iterator, which has several copies of a batch."""
+    slices: deque[PageSlice] = deque()
+    size_bytes = 0
+    next_offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
+    # Also without slices: a long run of removed records must not block other tasks.
+    await defer_if_long(Work.READ)
+    async with memory.converting(fetch):
+        try:
+            for records in fetched_slices(fetch, start, end):
+                if size_bytes >= _MAX_EXPANSION * max(hold.granted_bytes, SMALL_BYTES):
+                    next_offset = records.offsets[0]
+                    break
+                slices.append(records)
+                size_bytes += len(records.body)
+                await defer_if_long(Work.READ)
+        except (ProtocolError, InvalidBatch, CodecUnavailable):
+            if not slices:
+                raise
+            next_offset = slices[-1].offsets[-1] + 1  # the next read begins with the error
+    hold.keep(size_bytes)
+    return slices, next_offset
+
+
+def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:
+    """Iterate over the fetched records ``[start, end)``, in slices for one step each."""
+    for page in pages_of(bytes(fetch.without_holes(start)), start, end):
+        yield from slices_of(page, _SLICE_BYTES, page.next_offset)
+
+
+async def take_records(slices: deque[PageSlice], partition: int, max_bytes: int) -> PlainRecords:
+    """Convert at least one slice, and further ones up to ``max_bytes``."""
+    offsets: list[int] = []
+    encoded: list[bytes] = []
+    while slices and (not encoded or _size_of(slices[0]) <= max_bytes):
+        await defer_if_long(Work.READ)
+        try:
+            encoded.append(_encoded(slices[0], partition))
+        except InvalidBatch:
+            if not encoded:
+                raise
+            break  # the next call raises it, after these records
+        max_bytes -= _size_of(slices[0])
+        offsets += slices.popleft().offsets
+    next_offset = offsets[-1] + 1
+    is_dense = next_offset - offsets[0] == len(offsets)
+    kept = range(offsets[0], next_offset) if is_dense else offsets
+    return PlainRecords(partition, next_offset, kept, b"".join(encoded))
+
+
+def _size_of(records: PageSlice) -> int:
+    return len(records.body) + _POSITION_BYTES * len(records.offsets)
+
+
+def _encoded(records: PageSlice, partition: int) -> bytes:
+    """A stored record has the field numbers of a plain one, so this only appends its position.
+    That is faster than setting the fields of a message."""
+    body, offsets, timestamps_ms = records
+    parsed = parse_plain(body, len(offsets))
+    parsed.DiscardUnknownFields()
+    parsed.ClearField("key_versions")
+    body = parsed.SerializeToString()
+    if _NULL_HEADER in body and _has_unknown_fields(body):
+        # With this third field, some parsers do not take a header for an entry of a map.
+        for record in parsed.records:
+            for header in record.headers:
+                header.is_null = False
+        body = parsed.SerializeToString()
+    position = pb.Record(partition=partition)
+    placed = []
+    high_bits, high_end, others = b"", 0, b""
+    last_ms = -1
+    stored = EncodedBatch.FromString(body).records[:]
+    for fields, offset, timestamp_ms in zip(stored, offsets, timestamps_ms, strict=True):
+        if offset >= high_end or timestamp_ms != last_ms:
+            if offset >= high_end:
+                high_bits, high_end = varint(offset >> 7), (offset | 0x7F) + 1
+            position.timestamp_ms = last_ms = timestamp_ms
+            others = high_bits + position.SerializeToString()
+        placed.append(fields + _OFFSET_HEADS[offset & 0x7F] + others)
+    return EncodedBatch(records=placed).SerializeToString()
+
+
+def _has_unknown_fields(body: bytes) -> bool:
+    plain = pb.ReadResponse.FromString(body)
+    size_bytes = plain.ByteSize()
+    plain.DiscardUnknownFields()
+    return plain.ByteSize() < size_bytes

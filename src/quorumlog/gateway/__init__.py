@@ -1,0 +1,1 @@
+"""Consumer groups, queues and event stores for gRPC clients in any language."""

@@ -1,0 +1,96 @@
+"""A gRPC caller as a consumer of a queue."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorumlog.broker.response_memory import SMALL_BYTES, Hold
+from quorumlog.client.client import AsyncClient
+from quorumlog.client.groups.jobs import rejected, released
+from quorumlog.client.groups.relayed import RelayedJob
+from quorumlog.client.groups.session import ACCEPTED, Session
+from quorumlog.errors import AssignmentLost
+from quorumlog.gateway.member_stream import MemberStream
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.types import given_time_ms
+
+_MAX_ATTEMPTS: Final = 5
+_JOBS_PER_STEP: Final = 100
+
+
+class QueueMember:
+    """The ``Membership`` that settles each job as the caller reports it. It lasts for one lease."""
+
+    def __init__(self, client: AsyncClient, stream: MemberStream) -> None:
+        join = stream.join
+        self._stream = stream
+        self._queue = client.queue(
+            join.topic,
+            join.group,
+            max_attempts=join.queue.max_attempts or _MAX_ATTEMPTS,
+            ordered=join.queue.ordered,
+            start="latest" if join.latest else "earliest",
+        )
+        self._session: Session | None = None
+
+    async def serve(self) -> None:
+        await self._queue.open()
+        session = self._session = self._queue._session
+        if session is None:
+            raise AssignmentLost(self._queue.group)
+        self._stream.start(session.raise_at_end())
+        self._stream.send()
+        while True:
+            room = await self._stream.room()
+            # Only wait until there is memory: a wait for jobs must hold none.
+            with Hold(self._stream.memory) as hold:
+                await hold.reserve(SMALL_BYTES)
+            if session.received:
+                await defer(Work.READ)
+            await self._send(session, room)
+
+    def accept(self, receipts: Sequence[RelayedJob]) -> None:
+        for job in receipts:
+            job.settle(ACCEPTED)
+
+    def fail(self, receipt: RelayedJob, failure: pb.JoinGroupRequest.Failure) -> None:
+        if failure.reject:
+            receipt.settle(rejected(failure.reason))
+        else:
+            receipt.settle(released(failure.delay_ms / 1000, failure.reason))
+
+    async def leave(self) -> None:
+        await self._queue.close()
+        if self._session is not None and self._session.has_lost_outcomes:
+            raise AssignmentLost(self._queue.group)
+
+    async def _send(self, session: Session, room: int) -> None:
+        """Wait for a job, and send it with those that have arrived too."""
+        jobs = [await self._queue.take(RelayedJob)]
+        encoded = bytearray(_encoded(jobs[0]))
+        while (
+            session.received
+            and len(jobs) < min(room, _JOBS_PER_STEP)
+            and len(encoded) < SMALL_BYTES
+        ):
+            jobs.append(RelayedJob(*session.received.popleft(), session, self._queue.topic, None))
+            encoded += _encoded(jobs[-1])
+        session.want()
+        self._stream.send(bytes(encoded), jobs, attempts=[job.attempt for job in jobs])
+        for job in jobs:
+            job.drop_record()
+
+
+def _encoded(job: RelayedJob) -> bytes:
+    record = job.record
+    response = pb.JoinGroupResponse()
+    response.records.add(
+        key=record.key,
+        value=record.value,
+        headers=dict(record.headers),
+        event_time_ms=given_time_ms(record),
+        partition=record.partition,
+        offset=record.offset,
+        timestamp_ms=record.timestamp_ms,
+    )
+    return response.SerializeToString()
