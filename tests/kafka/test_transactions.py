@@ -12,7 +12,7 @@ from quorumlog.broker.transactions.ends import Ends
 from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.protocol.names import KAFKA_TRANSACTIONS
+from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import ENDING
 from support.brokers import Brokers
 from support.coordinators import in_cluster
@@ -93,6 +93,17 @@ def test_transactions_in_a_loop_commit_or_abort_all_their_records(version):
         assert endings_in(producer) == []
 
     run(test, version)
+
+
+def test_the_loss_guard_of_a_group_refuses_the_offsets_of_transactions():
+    async def test(cluster, client, producer):
+        assert await producer.send_offset(0, 5) == OK
+        for is_on, code in (True, Code.POLICY_VIOLATION), (False, OK):
+            await client.alter_topic(GROUP_TABLE + "g", config={"loss_guard": is_on})
+            await asyncio.sleep(0.5)
+            assert await producer.send_offset(0, 6) == code
+
+    run(test, 2)
 
 
 @both_versions

@@ -43,20 +43,20 @@ def is_cluster_failure(error: BaseException) -> bool:
     )
 
 
+def is_after_loss(error: BaseException) -> bool:
+    """Whether ``error`` comes from what a recovery has lost, and lasts until someone acts."""
+    return not is_final(error) and any(
+        isinstance(each, HistoryLost | UnreviewedLoss) for each in _client_errors(error)
+    )
+
+
 def is_fatal(error: BaseException) -> bool:
     """Whether the program wants to exit, or its setup would fail good records too."""
-    if not isinstance(error, Exception):
+    if not isinstance(error, Exception) or is_after_loss(error):
         return True
     return not is_final(error) and any(
         isinstance(
-            each,
-            Closed
-            | StaleFencingToken
-            | PermissionDenied
-            | UnknownTopic
-            | TopicRecreated
-            | HistoryLost
-            | UnreviewedLoss,
+            each, Closed | StaleFencingToken | PermissionDenied | UnknownTopic | TopicRecreated
         )
         for each in _client_errors(error)
     )

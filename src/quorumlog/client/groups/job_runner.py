@@ -10,6 +10,7 @@ returns                               accepted
 raises ``Reject``, or cannot decode   rejected: it becomes a dead letter
 raises another error, or is too slow  released: it is delivered again after a growing delay
 is cut off at the end of the work     given back: this attempt does not count
+meets the loss of a recovery          given back, and the work ends with that error
 ====================================  ========================================================
 
 The work ends in three steps: idle tasks are cancelled, running handlers get ``grace_s`` to finish,
@@ -31,7 +32,7 @@ from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.handlers.failures import unwrapped, with_message
+from quorumlog.handlers.failures import is_after_loss, unwrapped, with_message
 from quorumlog.handlers.options import HANDLER, WorkOptions
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger, text_of
@@ -214,6 +215,9 @@ class JobRunner(Generic[J]):
         error = unwrapped(raised)
         if isinstance(error, Reject):
             return rejected(text_of(error))
+        if is_after_loss(error):
+            self._fail(raised)
+            return GIVEN_BACK
         is_cancelled = isinstance(error, asyncio.CancelledError)
         if not (is_cancelled and self._is_cutting_off()):
             _log.warning(
