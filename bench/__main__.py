@@ -14,7 +14,10 @@ from bench.report import say
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument(
-        "parts", nargs="*", metavar="part", help=f"{', '.join(PARTS)}; all but the last two if none"
+        "parts",
+        nargs="*",
+        metavar="part",
+        help=f"{', '.join(PARTS)}; all but the last three if none",
     )
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the work, once; publishes nothing"

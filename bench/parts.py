@@ -19,6 +19,7 @@ from bench.loads.measure import measure_loads
 from bench.mixed.measure import measure_mixed
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
+from bench.plain import measure_plain
 from bench.report import Report, publish, render
 from bench.soak import measure_soak
 from bench.tenants import measure_tenants
@@ -68,6 +69,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
 PARTS: Final[dict[str, Measure]] = {
     **PUBLISHED,
     "handlers": _table_of(measure_handlers),
+    "plain": _table_of(measure_plain),
     "soak": measure_soak,
 }
 

@@ -1,8 +1,11 @@
 """The clients of examples/clients that ``examples/clients/build.sh`` has built."""
 
+import re
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,6 +13,7 @@ import pytest
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import Client
 from support.command_line import succeed
+from support.proxies import running_proxy
 from support.waiting import wait_for
 
 _CLIENTS = Path(__file__).parents[2] / "examples" / "clients"
@@ -46,7 +50,13 @@ class ExampleClient:
 
 @contextmanager
 def started(language: str, servers: list[str], topic: str, output: Path) -> Iterator[ExampleClient]:
-    command = [*COMMANDS[language][1], ",".join(servers), topic]
+    command = [
+        *COMMANDS[language][1],
+        ",".join(servers),
+        topic,
+        f"{language}-{topic}",
+        f"{language}-{topic}-events",
+    ]
     with output.open("w") as file:
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=file, stderr=subprocess.STDOUT, text=True
@@ -63,7 +73,7 @@ def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_
     cluster: LocalCluster, client: Client, tmp_path: Path
 ) -> None:
     """Each client appends to the same topic and reads it. All must read each line once, in the same
-    order."""
+    order. Each also has a group, whose member must append one event for each line."""
     languages = [language for language, (built, _) in COMMANDS.items() if built.exists()]
     if not languages:
         pytest.skip("none is built: run examples/clients/build.sh")
@@ -86,6 +96,16 @@ def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_
         }
         appended: list[str] = []
 
+        def has_all_events(language: str) -> bool:
+            clients[language].read()  # it has not exited
+            events = client.event_store(f"{language}-spoken-events").read_all()
+            return [each.stream for each in events] == [
+                f"line-0-{at}" for at in range(len(appended))
+            ]
+
+        def has_committed(language: str) -> bool:
+            return client.group(f"{language}-spoken").describe().lag == 0
+
         def exchange(stage: str) -> None:
             """Append some lines with each client, and wait until all clients have read them."""
             for number in range(5):
@@ -94,6 +114,7 @@ def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_
                     each.append(appended[-1])
             for language, each in clients.items():
                 wait_for(f"{language} {stage}", lambda each=each: len(each.read()) >= len(appended))
+                wait_for(f"events of {language} {stage}", partial(has_all_events, language))
 
         exchange("before")
         first.kill()
@@ -109,6 +130,8 @@ def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_
         # All clients connected to this node after the first one was killed.
         cluster.node_at(servers[1]).terminate()
         exchange("stopped")
+        for language in languages:
+            wait_for(f"the commit of {language}", partial(has_committed, language))
         # With its records, the partition also forgets producers. So each client needs a new
         # producer id.
         client.delete_before("spoken", 0, len(appended))
@@ -120,3 +143,31 @@ def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_
             ["0", str(offset)] for offset in range(len(appended))
         ]
         assert sorted(line.split(" ", 2)[2] for line in seen[0]) == sorted(appended)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", COMMANDS)
+def test_a_client_resumes_the_streams_that_a_proxy_cuts_off(
+    cluster: LocalCluster, client: Client, tmp_path: Path, language: str
+) -> None:
+    """The body limit allows a member about 20 acknowledgements, and the idle timeout is shorter
+    than the interval of the node's heartbeats."""
+    if not COMMANDS[language][0].exists():
+        pytest.skip("it is not built: run examples/clients/build.sh")
+
+    def tighten(text: str) -> str:
+        return re.sub(r"(client_max_body_size) \w+", r"\1 170", text).replace(" 1d", " 2s")
+
+    topic = client.create_topic(f"cut-{language}").name
+    store = client.event_store(f"{language}-{topic}-events")
+    with (
+        running_proxy("nginx, HTTP/2", cluster.servers, edit=tighten) as address,
+        started(language, [address], topic, tmp_path / "output") as example,
+    ):
+        for offset in range(30):
+            example.append("line")
+            wait_for("the line", lambda offset=offset: len(example.read()) > offset)
+            store.wait_for(stream=f"line-0-{offset}", timeout_s=60)
+            if offset == 25:
+                time.sleep(4)
+        assert example.read() == [f"0 {offset} line" for offset in range(30)]

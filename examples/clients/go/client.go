@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"maps"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -16,10 +18,16 @@ import (
 // Longer than a node looks for a leader (10 s).
 const timeout = 15 * time.Second
 
+// Retries end after this time without a response.
+const patience = 2 * time.Minute
+
 // Nodes are the nodes of one cluster. Any node accepts every call. If a node fails, the next one is used.
+// It must be used by one goroutine.
 type Nodes struct {
-	clients []quorumlogv1.RecordsClient
-	current int
+	connections []*grpc.ClientConn
+	current     int
+	// A stream sets this with each response.
+	respondedAt time.Time
 }
 
 func Connect(addresses []string) (*Nodes, error) {
@@ -32,30 +40,39 @@ func Connect(addresses []string) (*Nodes, error) {
 		if err != nil {
 			return nil, err
 		}
-		nodes.clients = append(nodes.clients, quorumlogv1.NewRecordsClient(connection))
+		nodes.connections = append(nodes.connections, connection)
 	}
 	return nodes, nil
 }
 
 // try uses one node after the other until a call succeeds, an error is not retryable, or ctx has ended.
-func (n *Nodes) try(ctx context.Context, call func(quorumlogv1.RecordsClient) error) error {
+func (n *Nodes) try(ctx context.Context, call func(*grpc.ClientConn) error) error {
+	n.respondedAt = time.Now()
 	for {
-		err := call(n.clients[n.current])
-		if err == nil || ctx.Err() != nil || !isRetryable(err) {
+		err := call(n.connections[n.current])
+		if err == nil || ctx.Err() != nil || !isRetryable(err) || time.Since(n.respondedAt) > patience {
 			return err
 		}
-		n.current = (n.current + 1) % len(n.clients)
+		n.current = (n.current + 1) % len(n.connections)
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
 func isRetryable(err error) bool {
-	switch status.Code(err) {
-	// After Unknown and DeadlineExceeded, the request may have succeeded.
-	case codes.Unavailable, codes.Unknown, codes.DeadlineExceeded:
-		return true
+	failure, isStatus := status.FromError(err)
+	reason := ""
+	for _, detail := range failure.Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			reason = info.Reason
+		}
 	}
-	return false
+	switch failure.Code() {
+	case codes.Unavailable, codes.Unknown, codes.DeadlineExceeded:
+		return isStatus
+	case codes.Internal, codes.Canceled:
+		return reason == "" // A proxy has cut the call off.
+	}
+	return reason == "OVERLOADED"
 }
 
 // Producer appends each record exactly once, even if it has to repeat a request. It must be used by one goroutine.
@@ -81,11 +98,11 @@ func (p *Producer) Append(ctx context.Context, topic string, records ...*quoruml
 		request := &quorumlogv1.AppendRequest{Topic: topic, Records: records, ProducerId: p.id, RequestNumber: p.number}
 		attempts := 0
 		var response *quorumlogv1.AppendResponse
-		err := p.nodes.try(ctx, func(node quorumlogv1.RecordsClient) (err error) {
+		err := p.nodes.try(ctx, func(node *grpc.ClientConn) (err error) {
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			attempts++
-			response, err = node.Append(ctx, request)
+			response, err = quorumlogv1.NewRecordsClient(node).Append(ctx, request)
 			return err
 		})
 		if status.Code(err) != codes.Aborted {
@@ -101,10 +118,10 @@ func (p *Producer) Append(ctx context.Context, topic string, records ...*quoruml
 
 // begin gets a new producer id. Its requests are numbered from 1.
 func (p *Producer) begin(ctx context.Context) error {
-	return p.nodes.try(ctx, func(node quorumlogv1.RecordsClient) error {
+	return p.nodes.try(ctx, func(node *grpc.ClientConn) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		response, err := node.NewProducer(ctx, &quorumlogv1.NewProducerRequest{})
+		response, err := quorumlogv1.NewRecordsClient(node).NewProducer(ctx, &quorumlogv1.NewProducerRequest{})
 		p.id, p.number = response.GetProducerId(), 0
 		return err
 	})
@@ -112,9 +129,9 @@ func (p *Producer) begin(ctx context.Context) error {
 
 // Follow calls handle with every record of the topic, from the first one on, until ctx has ended.
 func Follow(ctx context.Context, nodes *Nodes, topic string, handle func(*quorumlogv1.Record)) error {
-	next := map[uint32]uint64{}
-	return nodes.try(ctx, func(node quorumlogv1.RecordsClient) error {
-		stream, err := node.Read(ctx, &quorumlogv1.ReadRequest{Topic: topic, NextOffsets: next, Follow: true})
+	request := &quorumlogv1.ReadRequest{Topic: topic, NextOffsets: map[uint32]uint64{}, Follow: true}
+	return nodes.try(ctx, func(node *grpc.ClientConn) error {
+		stream, err := quorumlogv1.NewRecordsClient(node).Read(ctx, request)
 		if err != nil {
 			return err
 		}
@@ -125,8 +142,24 @@ func Follow(ctx context.Context, nodes *Nodes, topic string, handle func(*quorum
 			}
 			for _, record := range response.Records {
 				handle(record)
-				next[record.Partition] = record.Offset + 1
 			}
+			maps.Copy(request.NextOffsets, response.NextOffsets)
+			request.TopicId = response.TopicId
+			nodes.respondedAt = time.Now()
 		}
 	})
+}
+
+// AppendEvents appends events to a stream that has the expected version, and returns its new one. The ids of the events make
+// retries safe.
+func AppendEvents(ctx context.Context, nodes *Nodes, store, stream string, expected int64, events ...*quorumlogv1.Event) (int64, error) {
+	request := &quorumlogv1.AppendEventsRequest{Topic: store, Stream: stream, ExpectedVersion: &expected, Events: events}
+	var response *quorumlogv1.AppendEventsResponse
+	err := nodes.try(ctx, func(node *grpc.ClientConn) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		response, err = quorumlogv1.NewEventServiceClient(node).AppendEvents(ctx, request)
+		return err
+	})
+	return response.GetVersion(), err
 }

@@ -8,34 +8,43 @@ const protoLoader = require('@grpc/proto-loader')
 const file = path.join(__dirname, '../../../api/_pb/plain.proto')
 // Offsets are strings, because a number is exact only up to 53 bits.
 const definition = protoLoader.loadSync(file, { longs: String, defaults: true })
-const { Records } = grpc.loadPackageDefinition(definition).quorumlog.v1
+const { Records, GroupService, EventService } = grpc.loadPackageDefinition(definition).quorumlog.v1
 
 // Longer than a node looks for a leader (10 s).
 const TIMEOUT_MS = 15_000
 
-// After the last two, the request may have succeeded.
-const RETRYABLE = new Set([grpc.status.UNAVAILABLE, grpc.status.UNKNOWN, grpc.status.DEADLINE_EXCEEDED])
+// Retries end after this time without a response.
+const PATIENCE_MS = 120_000
+
+function isRetryable (error) {
+  const { UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, CANCELLED } = grpc.status
+  const [reason] = error.metadata?.get('quorumlog-reason') ?? []
+  // Without a reason, a proxy has cut the call off.
+  if ([INTERNAL, CANCELLED].includes(error.code)) return !reason
+  return [UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED].includes(error.code) || reason === 'OVERLOADED'
+}
 
 /** The nodes of one cluster. Any node accepts every call. If a node fails, the next one is used. */
 class Nodes {
-  constructor (addresses) {
+  constructor (addresses, Service = Records) {
     // The loss of a node that does not close its connections is detected within 15 s.
     const options = { 'grpc.keepalive_time_ms': 10_000, 'grpc.keepalive_timeout_ms': 5_000 }
     this.clients = addresses.map(address =>
-      new Records(address, grpc.credentials.createInsecure(), options))
+      new Service(address, grpc.credentials.createInsecure(), options))
     this.current = 0
   }
 
   /**
    * Tries one node after the other until a call succeeds, or fails with an error that is not retryable. This error
-   * has the number of `attempts`.
+   * has the number of `attempts`. A stream sets `respondedAt` with each response.
    */
   async try (call) {
+    this.respondedAt = Date.now()
     for (let attempts = 1; ; attempts++) {
       try {
         return await call(this.clients[this.current])
       } catch (error) {
-        if (!RETRYABLE.has(error.code)) throw Object.assign(error, { attempts })
+        if (!isRetryable(error) || Date.now() > this.respondedAt + PATIENCE_MS) throw Object.assign(error, { attempts })
         this.current = (this.current + 1) % this.clients.length
         await sleep(100)
       }
@@ -80,15 +89,39 @@ class Producer {
 
 /** Calls `handle` with every record of the topic, from the first one on. Does not end. */
 function follow (nodes, topic, handle) {
-  const nextOffsets = {}
+  const request = { topic, nextOffsets: {}, follow: true }
   return nodes.try(async client => {
-    for await (const { records } of client.Read({ topic, nextOffsets, follow: true })) {
-      for (const record of records) {
-        handle(record)
-        nextOffsets[record.partition] = String(BigInt(record.offset) + 1n)
-      }
+    for await (const { records, nextOffsets, topicId } of client.Read(request)) {
+      for (const record of records) await handle(record)
+      Object.assign(request.nextOffsets, nextOffsets)
+      request.topicId = topicId
+      nodes.respondedAt = Date.now()
     }
   })
 }
 
-module.exports = { Nodes, Producer, follow }
+/** Calls `handle` with this member's share of the records, at least once. `nodes` has the `GroupService`. Does not end. */
+function consume (nodes, join, handle) {
+  return nodes.try(async client => {
+    const stream = client.JoinGroup()
+    let finished = 0
+    const acknowledge = () => stream.write({ ackThrough: finished })
+    const heartbeat = setInterval(acknowledge, 1000)
+    try {
+      stream.write({ join })
+      for await (const { records, firstId } of stream) {
+        for (const [index, record] of records.entries()) {
+          await handle(record)
+          finished = Number(firstId) + index
+        }
+        nodes.respondedAt = Date.now()
+        acknowledge()
+      }
+    } finally {
+      clearInterval(heartbeat)
+      stream.cancel()
+    }
+  })
+}
+
+module.exports = { EventService, GroupService, Nodes, Producer, consume, follow }

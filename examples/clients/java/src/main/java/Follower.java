@@ -1,25 +1,17 @@
-import java.util.HashMap;
-import java.util.Map;
 import java.util.function.Consumer;
 import quorumlog.v1.ReadRequest;
 import quorumlog.v1.Record;
+import quorumlog.v1.RecordsGrpc;
 
 /** Calls a function with every record of a topic, from the first one on. Does not end. */
 final class Follower {
-    private final Map<Integer, Long> nextOffsets = new HashMap<>();
-
-    void follow(Nodes nodes, String topic, Consumer<Record> handle) throws InterruptedException {
+    static void follow(Nodes nodes, String topic, Consumer<Record> handle) throws InterruptedException {
+        ReadRequest.Builder request = ReadRequest.newBuilder().setTopic(topic).setFollow(true);
         nodes.call(node -> {
-            ReadRequest request = ReadRequest.newBuilder()
-                    .setTopic(topic)
-                    .putAllNextOffsets(nextOffsets)
-                    .setFollow(true)
-                    .build();
-            node.read(request).forEachRemaining(response -> {
-                for (Record record : response.getRecordsList()) {
-                    handle.accept(record);
-                    nextOffsets.put(record.getPartition(), record.getOffset() + 1);
-                }
+            RecordsGrpc.newBlockingStub(node).read(request.build()).forEachRemaining(response -> {
+                response.getRecordsList().forEach(handle);
+                request.putAllNextOffsets(response.getNextOffsetsMap()).setTopicId(response.getTopicId());
+                nodes.noteResponse();
             });
             return null;
         });

@@ -1,3 +1,4 @@
+import io.grpc.Channel;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import java.util.List;
@@ -7,13 +8,11 @@ import quorumlog.v1.AppendRequest;
 import quorumlog.v1.NewProducerRequest;
 import quorumlog.v1.Position;
 import quorumlog.v1.Record;
+import quorumlog.v1.RecordsGrpc;
 import quorumlog.v1.RecordsGrpc.RecordsBlockingStub;
 
 /** Appends each record exactly once, even if it has to repeat a request. Must be used by one thread. */
 final class Producer {
-    /** Longer than a node looks for a leader (10 s). */
-    private static final int TIMEOUT_S = 15;
-
     private final Nodes nodes;
     private long id;
     private int number;
@@ -57,7 +56,7 @@ final class Producer {
         }
     }
 
-    private static RecordsBlockingStub withTimeout(RecordsBlockingStub node) {
-        return node.withDeadlineAfter(TIMEOUT_S, TimeUnit.SECONDS);
+    private static RecordsBlockingStub withTimeout(Channel node) {
+        return RecordsGrpc.newBlockingStub(node).withDeadlineAfter(Nodes.TIMEOUT_S, TimeUnit.SECONDS);
     }
 }
