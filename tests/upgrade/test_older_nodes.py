@@ -1,6 +1,7 @@
 """A client does not let an older node ignore what it asks for (docs/design/compatibility.md)."""
 
 from contextlib import contextmanager
+from dataclasses import asdict
 
 import pytest
 
@@ -16,7 +17,7 @@ from quorumlog.client.consuming import topic_finder
 from quorumlog.client.routing import older_nodes
 from quorumlog.client.routing.one_cluster import OneCluster
 from quorumlog.eventstore import NewEvent
-from upgrade.release import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, environment_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, environment_of
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +47,17 @@ def test_a_node_of_release_0_3_gets_all_settings_but_no_compression(tmp_path):
             client.alter_topic("t", config={"compression": "lz4"})
         client.append_at("t", 0, 0, [b"x"])
         assert client.fetch("t", 0)[0].values() == [b"x"]
+
+
+def test_a_node_of_release_0_5_ignores_seen_offsets_and_gets_no_loss_guard(tmp_path):
+    with running(tmp_path, RELEASE_0_5) as node, Client(node.listen) as client:
+        client.create_topic("t", config=asdict(TopicConfig()))
+        with pytest.raises(NodeTooOld, match="`loss_guard`"):
+            client.alter_topic("t", config={"loss_guard": True})
+        store = client.event_store("s")
+        for expected in None, 0:
+            store.append("a", NewEvent(1, "e"), expected=expected)
+        assert len(store.load("a")) == 2
 
 
 def test_a_node_of_release_0_1_is_left_as_it_was(tmp_path, capsys):
