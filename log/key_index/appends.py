@@ -41,6 +41,7 @@ from quorumlog.log.key_index.store import Entry
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, keyed_records, versions_of, with_versions
 from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.types import ABSENT, ExpectedVersions, Index, KeySpan, KeyState, Offset
 
 DEFAULT_MAX_GAP: Final = 10_000
@@ -91,7 +92,7 @@ class PreparedBatch(NamedTuple):
 class KeyedAppends:
     """The keys, versions and record ids at the end of one log, with the checks for its next append.
     The owner calls it from one thread at a time, in the order of the log. Any thread may call
-    ``versions_of`` and ``held_records``."""
+    ``versions_of``, ``peek`` and ``held_records``."""
 
     def __init__(
         self,
@@ -228,16 +229,45 @@ class KeyedAppends:
         Raises:
             IndexBehind, DamagedIndex
         """
+        self.follow()
+        recent = self._recent(key)
+        if recent is None:
+            return None
+        find = self._index.entries
+        return partial(self._joined, find, recent, key, version, limit, offsets, reverse)
+
+    def follow(self) -> None:
+        """Add the batches that were appended since the last call. Raises as :meth:`query`."""
         self._found.clear()
         self._follow_log()
-        recent = self._entries.get(key, [])
+
+    def peek(
+        self, key: bytes, version: int, limit: int, offsets: range, through: int, *, reverse: bool
+    ) -> Sequence[Entry]:
+        """The result of :meth:`query`, beside the owner's calls. It takes no lock, and changes
+        nothing. ``through`` is the index of the last committed batch.
+
+        Raises:
+            WouldBlock: memory does not have the answer.
+        """
+        entries = self._entries
+        if self._known_index < through or self._index.covered_index < self._released_index:
+            raise WouldBlock
+        recent = self._recent(key)
+        # `reset` may have run meanwhile, or be running. Later batches are beyond `offsets`.
+        if recent is None or self._known_index < through or self._entries is not entries:
+            raise WouldBlock
+        return self._joined(self._index.peek, recent, key, version, limit, offsets, reverse)
+
+    def _recent(self, key: bytes) -> list[Entry] | None:
+        """A copy of the recent entries of ``key``. None: recent batches may delete its records."""
+        recent = self._entries.get(key, [])[:]
         is_truncation_pending = self._truncated_index > self._released_index
-        if is_truncation_pending or (recent and recent[0].is_tombstone):
-            return None
-        return partial(self._joined, recent[:], key, version, limit, offsets, reverse)
+        return None if is_truncation_pending or (recent and recent[0].is_tombstone) else recent
 
     def _joined(
         self,
+        find: Callable[..., Sequence[Entry]],
         recent: list[Entry],
         key: bytes,
         version: int,
@@ -247,7 +277,7 @@ class KeyedAppends:
     ) -> Sequence[Entry]:
         index = self._index
         if not recent:
-            return index.entries(key, version, limit, reverse=reverse, min_offset=offsets.start)
+            return find(key, version, limit, reverse=reverse, min_offset=offsets.start)
 
         # Another thread may be adding the recent entries to the index. So the index is asked only
         # for lower versions, and not at all if the result cannot have any.
@@ -262,11 +292,11 @@ class KeyedAppends:
             if first_version > 0 and len(found) < limit:
                 version = min(version, first_version - 1)
                 limit -= len(found)
-                found += index.entries(key, version, limit, reverse=True, min_offset=offsets.start)
+                found += find(key, version, limit, reverse=True, min_offset=offsets.start)
             return found
         found = []
         if version < first_version:
-            indexed = index.entries(key, version, limit, min_offset=offsets.start)
+            indexed = find(key, version, limit, min_offset=offsets.start)
             # By now the index may also have some of `recent`, which must not appear twice.
             found += indexed[: bisect_left(indexed, first_version, key=_VERSION)]
         else:
@@ -277,8 +307,9 @@ class KeyedAppends:
         """Forget the batches that are not in the index: the log may have others now."""
         none = Index(0)
         # Without a call in between, so that a signal handler cannot leave this half done.
-        self._batches, self._entries, self._record_ids = {}, {}, {}
+        # `peek` relies on the order.
         self._known_index = self._released_index = self._truncated_index = none
+        self._batches, self._entries, self._record_ids = {}, {}, {}
 
     # -- the end of the log ---------------------------------------------------------------------
 

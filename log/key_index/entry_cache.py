@@ -59,9 +59,10 @@ class EntryCache:
             self._remember(key, _Known(entry.version, start_offset, (entry,)), writes)
         return entry
 
-    def entries(
+    def peek(
         self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
-    ) -> list[Entry]:
+    ) -> list[Entry] | None:
+        """As :meth:`entries`, if the cache has the answer. This changes nothing."""
         known = self._known.get(key)
         if known is not None and known.offset <= start_offset and known.version <= version:
             kept = [each for each in known.entries if each.offset >= start_offset]
@@ -70,6 +71,14 @@ class EntryCache:
             found = [each for each in reversed(kept) if each.version <= version]
             if len(found) >= limit or known.version == 0:
                 return found[:limit]
+        return None
+
+    def entries(
+        self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
+    ) -> list[Entry]:
+        found = self.peek(key, start_offset, version, limit, reverse=reverse)
+        if found is not None:
+            return found
         writes = self._writes
         found = self._store.entries(key, start_offset, version, limit, reverse=reverse)
         if not reverse and len(found) < limit:

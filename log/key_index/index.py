@@ -43,6 +43,7 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
 
@@ -382,6 +383,17 @@ class KeyIndex:
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self.start_offset)
         return self._entries.entries(key, start_offset, version, limit, reverse=reverse)
+
+    def peek(
+        self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
+    ) -> Sequence[Entry]:
+        """As :meth:`entries`, from the cache and without a lock. Raises WouldBlock."""
+        if self._cache is not None:
+            start_offset = max(min_offset, self.start_offset)
+            found = self._cache.peek(key, start_offset, version, limit, reverse=reverse)
+            if found is not None:
+                return found
+        raise WouldBlock
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before ``before_version``, except its

@@ -7,7 +7,7 @@ module in two ways:
 
 - To read a log in order, :class:`EncodedRecords` takes whole pages (``format/page.py``).
 - To read one key, :func:`read_entries` and :class:`PageReader` take entries of the key index, and
-  pick single records out of their batches.
+  pick the records out of their batches, whose bodies they split in one call.
 
 Both leave each record as bytes until it is needed, because parsing is the expensive step. After
 compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
@@ -18,7 +18,7 @@ is the batch of an append before the log has *stamped* it with its index, offset
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, starmap
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -52,11 +52,14 @@ if TYPE_CHECKING:
 EncodedRecord = tuple[bytes, int, int, int]
 """A message ``Record`` as it is stored, its offset, the time of its append, and its version."""
 
+_Place = tuple[int | None, int, int, int]
+"""As :data:`EncodedRecord`, with a number in place of the message. None: compaction removed it."""
+
 _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 """A page also ends when the batches of its records have this size. A thousand small records in as
 many large batches would take longer than a client waits."""
 
-_STEP_BATCHES: Final = 16
+_STEP_BATCHES: Final = 64
 _STEP_BYTES: Final = 256 * 1024
 """One step of a :class:`PageReader` ends at either limit."""
 
@@ -79,8 +82,8 @@ class EncodedRecords(Sequence[VersionedRecord]):
 
     __slots__ = ("_list", "_parts", "_size_bytes")
 
-    def __init__(self) -> None:
-        self._parts: list[_Part] = []
+    def __init__(self, encoded: Sequence[EncodedRecord] = ()) -> None:
+        self._parts = [_Part(*zip(*encoded, strict=True))] if encoded else []
         self._size_bytes = 0
         self._list: list[VersionedRecord] = []
         """The decoded records. It is filled only for access by index."""
@@ -276,21 +279,22 @@ def _content(record: Record | VersionedRecord) -> RecordData:
     return RecordData(record.value, record.key, headers)
 
 
-def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[VersionedRecord]:
-    """The records of ``entries``, without those that compaction removed in the meantime. Entries
-    that follow each other and are in the same batch need one read.
+def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[list[EncodedRecord]]:
+    """The records of ``entries``, some at a time, without those that compaction removed in the
+    meantime.
 
     Raises:
         OffsetOutOfRange: the next record was deleted in the meantime.
         Corrupt, StorageError, LogFenced, Closed
     """
-    for record, _ in _stored(log.batch_at, entries):
-        if record is not None:
-            yield decoded(*record)
+    page = PageReader(entries)
+    while page.count < len(entries):
+        page.read_some(log.batches_at)
+        yield page.take()
 
 
 class PageReader:
-    """As :func:`read_entries`, for one response and in steps.
+    """Collects the records of some entries for one response, in steps.
 
     Attributes:
         records: those of the first ``count`` entries.
@@ -302,52 +306,71 @@ class PageReader:
         self.records: list[EncodedRecord] = []
         self.count = 0
         self._entries = entries
+        self._offsets = [entry.offset for entry in entries]
         self._size_bytes = self._parsed_bytes = 0
 
-    def read_some(self, find: Callable[[int], Batch]) -> bool:
-        """Add the records of a few batches, and return whether the page is complete. ``find``
-        returns the batch with an offset. If it raises, the next call continues at that batch."""
-        parsed_before = self._parsed_bytes
-        for record, parsed_bytes in _stored(find, self._entries[self.count :], is_step=True):
+    def read_some(self, find: Callable[[Sequence[int]], Mapping[int, Batch]]) -> bool:
+        """Add the records of one call of ``find``, which is like ``LogView.batches_at``. Returns
+        whether the page is complete. If ``find`` raises, nothing has changed."""
+        if self.count == len(self._entries):
+            return True
+        stored, places = self._split_batches(
+            find(self._offsets[self.count : self.count + _STEP_BATCHES])
+        )
+        for number, offset, timestamp_ms, version in places:
             self.count += 1
-            self._parsed_bytes = parsed_before + parsed_bytes
-            if record is not None:
-                self.records.append(record)
-                self._size_bytes += len(record[0])
-            if self._size_bytes >= PAGE_BYTES or self._parsed_bytes >= _MAX_PARSED_BYTES:
-                return True
-        return self.count == len(self._entries)
+            if number is not None:
+                record = stored[number]
+                self.records.append((record, offset, timestamp_ms, version))
+                self._size_bytes += len(record)
+                if self._size_bytes >= PAGE_BYTES:
+                    return True
+        return self.count == len(self._entries) or self._parsed_bytes >= _MAX_PARSED_BYTES
+
+    def take(self) -> list[EncodedRecord]:
+        """Return ``records``, and begin a new page at the next entry."""
+        records, self.records = self.records, []
+        self._size_bytes = self._parsed_bytes = 0
+        return records
+
+    def _split_batches(self, batches: Mapping[int, Batch]) -> tuple[Sequence[bytes], list[_Place]]:
+        """All records in the batches of the next entries, and the places of these entries."""
+        bodies: list[Buffer] = []
+        places: list[_Place] = []
+        deltas: Sequence[int] | None = None
+        begin = end = timestamp_ms = first = total = size_bytes = 0
+        for version, offset, _ in self._entries[self.count :]:
+            # The last batch has the offsets `[begin, end)`, and the records `[first, total)`.
+            if not begin <= offset < end:
+                batch = batches.get(offset)
+                if batch is None or size_bytes >= _STEP_BYTES or len(bodies) == _STEP_BATCHES:
+                    break
+                header = batch.header
+                begin, timestamp_ms = header.base_offset, header.timestamp_ms
+                end = begin + header.record_count
+                body = decompress(batch.body, header.codec) if header.codec else batch.body
+                is_dense = body and not header.flags & SPARSE  # a GAP has no body
+                deltas = None if is_dense else _split(body).offset_deltas
+                first = total
+                total += header.record_count if deltas is None else len(deltas)
+                bodies.append(body)
+                size_bytes += len(body)
+            delta = offset - begin
+            number = first + delta if deltas is None else _number_among(deltas, delta, first)
+            places.append((number, offset, timestamp_ms, version))
+        stored = _split(b"".join(bodies)).records
+        if len(stored) != total:
+            raise InvalidBatch(
+                f"the batch headers say {total} records, but the bodies have {len(stored)}"
+            )
+        self._parsed_bytes += size_bytes
+        return stored, places
 
 
-def _stored(
-    find: Callable[[int], Batch], entries: Sequence["Entry"], *, is_step: bool = False
-) -> Iterator[tuple[EncodedRecord | None, int]]:
-    """For each entry: its record, or None if compaction has removed it, and the size of all batches
-    that were read so far. With ``is_step``, it ends after a few batches."""
-    records: Sequence[bytes] = ()
-    deltas: Sequence[int] = ()
-    begin = end = timestamp_ms = parsed_bytes = batches = 0
-    for version, offset, _ in entries:
-        # The batch that was read last has the offsets `[begin, end)`.
-        if not begin <= offset < end:
-            if is_step and (batches == _STEP_BATCHES or parsed_bytes >= _STEP_BYTES):
-                return
-            batches += 1
-            batch = find(offset)
-            header = batch.header
-            begin = header.base_offset
-            timestamp_ms = header.timestamp_ms
-            end = begin + header.record_count
-            plain = decompress(batch.body, header.codec)
-            body = _split(plain)
-            records = body.records
-            deltas = body.offset_deltas if header.flags & SPARSE else ()
-            parsed_bytes += len(plain)
-        delta = offset - begin
-        number = bisect_left(deltas, delta) if deltas else delta
-        exists = number < len(records) and (not deltas or deltas[number] == delta)
-        record = (records[number], offset, timestamp_ms, version) if exists else None
-        yield record, parsed_bytes
+def _number_among(deltas: Sequence[int], delta: int, first: int) -> int | None:
+    """The number of ``delta`` if ``deltas`` are counted from ``first``. None: it is missing."""
+    at = bisect_left(deltas, delta)
+    return first + at if at < len(deltas) and deltas[at] == delta else None
 
 
 def _split(plain: Buffer) -> EncodedBatch:

@@ -245,7 +245,7 @@ class SqliteKeyStore:
             key,
             start_offset << _OFFSET_SHIFT,
         )
-        return self._entry(key, *rows[0]) if rows else None
+        return self._decoded(key, rows)[0] if rows else None
 
     def entries(
         self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
@@ -259,7 +259,7 @@ class SqliteKeyStore:
             start_offset << _OFFSET_SHIFT,
             limit,
         )
-        return [self._entry(key, *row) for row in rows]
+        return self._decoded(key, rows)
 
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> list[bytes]:
         is_first = after is None or after < prefix
@@ -426,13 +426,17 @@ class SqliteKeyStore:
             self._is_closed = True
             self._disconnect()
 
-    def _entry(self, key: bytes, version: int, place: int) -> Entry:
-        """Decode a row of ``entries``. Raises DamagedIndex if its check value is wrong."""
-        offset = place >> _OFFSET_SHIFT
-        is_tombstone = bool(place >> _CHECK_BITS & 1)
-        if _place_of(key, version, offset, is_tombstone) != place:
-            raise DamagedIndex(f"{self._path}: the entry of a key has a wrong check value")
-        return Entry(version, Offset(offset), is_tombstone)
+    def _decoded(self, key: bytes, rows: Sequence[tuple[int, int]]) -> list[Entry]:
+        """Decode rows of ``entries``. Raises DamagedIndex if a check value is wrong."""
+        entries = []
+        for version, place in rows:
+            offset = place >> _OFFSET_SHIFT
+            is_tombstone = place >> _CHECK_BITS & 1 == 1
+            if _place_of(key, version, offset, is_tombstone) != place:
+                raise DamagedIndex(f"{self._path}: the entry of a key has a wrong check value")
+            # Takes half the time of the constructor.
+            entries.append(tuple.__new__(Entry, (version, offset, is_tombstone)))
+        return entries
 
 
 def _track_deleted(writer: sqlite3.Connection, changes: Changes, last_index: Index) -> None:

@@ -72,6 +72,19 @@ class Tail:
         at = bisect_right(self.batches, offset, key=_BASE_OFFSET) - 1
         return None if at < 0 else self.batches[at].header.index
 
+    def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        """The batch of each offset, up to the first that is before the tail. None is after it.
+
+        Committed offsets need no lock, because the list changes in place only after their batches.
+        """
+        batches, found = self.batches, {}
+        for offset in offsets:
+            after = bisect_right(batches, offset, key=_BASE_OFFSET)
+            if not after:
+                break
+            found[offset] = batches[after - 1]
+        return found
+
     def cut(self, index: int) -> None:
         """Remove the batches from ``index`` on. If ``index`` is before the tail, the tail becomes
         empty and continues there."""

@@ -11,12 +11,13 @@ out to be missing or replaced, the lookup starts again: the list is changed befo
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import takewhile
 from typing import TypeVar
 
 from quorumlog.errors import Corrupt, IndexOutOfRange, InvariantViolation, OffsetOutOfRange
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.reading.reader import Range, find_offset, read_batch_at
+from quorumlog.log.reading.reader import Range, find_offset, read_batches_at
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.sparse_index import Entry, SparseIndex
@@ -85,14 +86,16 @@ class Lookup:
             opened.__exit__(type(error), error, None)
             raise
 
-    def batch_at(self, offset: int) -> Batch:
-        """The batch that contains ``offset``. Errors as ``at_offset``."""
-        opened, segment, last_index, sparse = self._open_at_offset(offset)
+    def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        """As ``LogView.batches_at``, within one interval of the sparse index. Errors as
+        ``at_offset``."""
+        opened, segment, last_index, sparse = self._open_at_offset(offsets[0])
         with opened:
-            entry = opened.by_offset.get(offset) or self._entry(
-                opened, segment, last_index, sparse, lambda sparse: sparse.at_offset(offset)
+            entry, interval = self._entry(
+                opened, segment, last_index, sparse, lambda sparse: sparse.interval_at(offsets[0])
             )
-            return read_batch_at(opened, entry, min(last_index, self._layout.written_index), offset)
+            near = [offsets[0], *takewhile(interval.__contains__, offsets[1:])]
+            return read_batches_at(opened, entry, min(last_index, self._layout.written_index), near)
 
     def segment_at(self, offset: int) -> Segment:
         """The segment that contains ``offset``. Errors as ``at_offset``."""

@@ -14,6 +14,7 @@ read.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorumlog.errors import Corrupt, InvariantViolation, ProtocolError
@@ -41,6 +42,9 @@ from quorumlog.log.segments.sparse_index import Entry
 from quorumlog.types import Buffer, Index, Offset
 
 _WALK_BYTES: Final = 16 * 1024
+
+_MAX_PICKED_BYTES: Final = 256 * 1024
+"""A read by offsets takes no further batch at this size."""
 
 _NO_MAX_RECORDS: Final = 2**64
 _NO_END: Final = 2**64
@@ -104,46 +108,64 @@ def find_offset(opened: OpenSegment, where: Range, offset: int) -> Entry:
     return Entry(header.index, byte_position, header.base_offset, 0, 0)
 
 
-def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: int) -> Batch:
-    """The batch that contains ``offset``, among those from ``entry`` through ``last_index``.
+def read_batches_at(
+    opened: OpenSegment, entry: Entry, last_index: int, offsets: Sequence[int]
+) -> dict[int, Batch]:
+    """The batch of the first of ``offsets``, and usually those of the others, by these offsets. One
+    walk from ``entry`` through ``last_index`` finds them all.
 
     Raises:
-        Corrupt: it is damaged, or cannot be found because a header before it is.
+        Corrupt: the first one is damaged, or cannot be found because a header before it is.
     """
-    found = _skip_to(opened, entry, last_index, offset)
-    byte_position, header, data = found or _walk_to(opened, entry, last_index, offset)
-    size_bytes = HEADER_SIZE + header.body_length
-    data = _whole(opened, data, byte_position, size_bytes)
-    opened.remember(Entry(header.next_index, byte_position + size_bytes, header.next_offset, 0, 0))
+    found: dict[int, Batch] = {}
+    # Corruption is reported below, by the call that needs the batch first.
+    with suppress(Corrupt, ProtocolError):
+        found.update(_pick(opened, entry, last_index, sorted(offsets)))
+    if offsets[0] not in found:
+        found[offsets[0]] = _batch_of(opened, *_walk_to(opened, entry, last_index, offsets[0]))
+    return found
+
+
+def _pick(
+    opened: OpenSegment, entry: Entry, last_index: int, offsets: Sequence[int]
+) -> Iterator[tuple[int, Batch]]:
+    """The first of the ascending ``offsets``, each with its batch. Raises Corrupt, ProtocolError.
+
+    Only these batches are checked. A read by key passes dozens of small ones for each record, and
+    checking their headers would take most of its time.
+    """
+    begin, data = entry.byte_position, b""
+    at = next_offset = picked_bytes = 0
+    for offset in offsets:
+        if offset >= next_offset:
+            if picked_bytes >= _MAX_PICKED_BYTES:
+                return
+            at = skip_unchecked(data, at, offset)
+            while at + HEADER_SIZE > len(data):
+                begin += at
+                data = opened.file.read_at(begin, _WALK_BYTES)
+                if len(data) < HEADER_SIZE:
+                    return
+                at = skip_unchecked(data, 0, offset)
+            header = decode_header(data, at)
+            next_offset = header.base_offset + header.record_count
+            has_offset = header.base_offset <= offset < next_offset
+            if not (has_offset and entry.index <= header.index <= last_index):
+                return
+            size_bytes = HEADER_SIZE + header.body_length
+            batch = _batch_of(opened, begin + at, header, data[at : at + size_bytes])
+            at += size_bytes
+            picked_bytes += size_bytes
+        yield offset, batch
+
+
+def _batch_of(opened: OpenSegment, byte_position: int, header: BatchHeader, data: bytes) -> Batch:
+    """The checked batch at ``byte_position``, where ``data`` was read. Raises Corrupt."""
+    data = _whole(opened, data, byte_position, HEADER_SIZE + header.body_length)
     cipher = opened.cipher
     if cipher is not None:
         return next(_decrypted(cipher, opened.path, byte_position, data, [header]))
     return _checked(opened.path, byte_position, header, memoryview(data), 0)
-
-
-def _skip_to(
-    opened: OpenSegment, entry: Entry, last_index: int, offset: int
-) -> tuple[int, BatchHeader, bytes] | None:
-    """As :func:`_walk_to`, but check only the header that is found. None: a header is damaged.
-
-    A read by key passes dozens of small batches for each record, and checking them would take most
-    of its time.
-    """
-    byte_position = entry.byte_position
-    while True:
-        data = opened.file.read_at(byte_position, _WALK_BYTES)
-        at = skip_unchecked(data, offset)
-        byte_position += at
-        if at == 0 or at + HEADER_SIZE <= len(data):
-            break
-    try:
-        header = decode_header(data, at)
-    except ProtocolError:
-        return None
-    has_offset = header.base_offset <= offset < header.next_offset
-    if has_offset and entry.index <= header.index <= last_index:
-        return byte_position, header, data[at : at + header.size_bytes]
-    return None
 
 
 def _walk_to(

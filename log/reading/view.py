@@ -11,7 +11,7 @@ Batches are numbered by *index*, and their records by *offset*.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
@@ -26,6 +26,7 @@ from quorumlog.log.segments.cipher import encrypted_size, plain_header
 from quorumlog.log.segments.segment import DATA_START, header_before
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.types import Buffer, Index, Offset, Term
 
 if TYPE_CHECKING:
@@ -296,15 +297,28 @@ class LogView:
     def batch_at(self, offset: int) -> Batch:
         """The batch that contains ``offset``: a GAP if compaction has removed all its records.
         Errors as ``index_of_offset``, but the body is checked too."""
+        return self.batches_at([offset])[offset]
+
+    def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        """As ``batch_at`` for the first of the ascending or descending ``offsets``, and for those
+        others that are near it, in memory or in a file. The result is by offset."""
         with self._state.lock:
             self._state.check_usable()
-            layout = self._layout
-            if not self._state.start_offset <= offset < layout.end_offset:
-                raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
-            index = layout.tail.find_offset(offset)
-            if index is not None:
-                return layout.tail.get(index)
-        return self._lookup.batch_at(offset)
+            start, end = self._state.start_offset, self._layout.end_offset
+            if not start <= offsets[0] < end:
+                raise OffsetOutOfRange(offsets[0], start, end)
+            if not start <= offsets[-1] < end:
+                offsets = [offset for offset in offsets if start <= offset < end]
+            found = self._layout.tail.batches_at(offsets)
+        return found or self._lookup.batches_at(offsets)
+
+    def peek_batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        """As ``batches_at`` for committed offsets, from memory and without a lock. Raises
+        WouldBlock if the first one is not there. The caller checks the start of the log."""
+        found = self._layout.tail.batches_at(offsets)
+        if not found:
+            raise WouldBlock
+        return found
 
     def headers(self, first_index: int) -> Iterator[BatchHeader]:
         """The headers from ``first_index`` to the present last batch, read on demand.

@@ -232,14 +232,13 @@ def check_headers(
     return Span(at, index, next_offset, others, is_plain)
 
 
-def skip_unchecked(data: bytes, offset: int) -> int:
-    """Return where the batch with ``offset`` seems to begin in ``data``, which begins with a batch.
+def skip_unchecked(data: bytes, at: int, offset: int) -> int:
+    """Return where the batch with ``offset`` seems to begin in ``data``, from the batch ``at`` on.
     If ``data`` lacks its header, this is the first batch whose header is not complete.
 
     The skipped headers are not checked, so the caller must check the one at the result.
     """
     unpack, last_at = _EXTENT.unpack_from, len(data) - HEADER_SIZE
-    at = 0
     while at <= last_at:
         magic, length, record_count, base_offset = unpack(data, at)
         if offset < base_offset + record_count or magic != MAGIC:

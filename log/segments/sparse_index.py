@@ -41,6 +41,7 @@ _HEAD = struct.Struct("<4sI")
 _SEAL = struct.Struct("<QQQQQQ")
 _COLUMNS = 5
 _WIDTH = 8
+_NO_END = 2**64
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -118,6 +119,13 @@ class SparseIndex:
     def at_offset(self, offset: int) -> Entry:
         """The last entry with a base offset at or before ``offset``, or the first entry."""
         return self._entry(bisect_right(self._columns[2], offset) - 1)
+
+    def interval_at(self, offset: int) -> tuple[Entry, range]:
+        """As ``at_offset``, and the offsets up to the next entry. The last entry's have no end."""
+        offsets = self._columns[2]
+        after = bisect_right(offsets, offset)
+        entry = self._entry(after - 1)
+        return entry, range(entry.base_offset, offsets[after] if after < len(offsets) else _NO_END)
 
     def before_time(self, timestamp_ms: int) -> Entry:
         """The last entry with a timestamp before ``timestamp_ms``, or the first entry."""

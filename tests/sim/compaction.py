@@ -270,7 +270,8 @@ class CompactedTopic:
         for key in sorted({each.key for each in _records_in(self._history().committed, 0)}):
             entries = index.entries(key, 0, 1 << 30)
             indexed = [each.offset for each in entries if each.offset < log.start_offset]
-            indexed += [each.offset for each in read_entries(log, entries[len(indexed) :])]
+            for page in read_entries(log, entries[len(indexed) :]):
+                indexed += [offset for _, offset, _, _ in page]
             of_key = [each for each in found if each.key == key and each.offset in needed]
             is_present = bool(of_key) and of_key[-1].value is not None
             if indexed != [each.offset for each in of_key] or index.is_present(key) != is_present:

@@ -428,7 +428,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             min_offset=0,
             topic_id=topic_id,
         )
-        return page.records[0] if page.records else None
+        return page.records[0] if page.encoded else None
 
     def read_key(
         self,

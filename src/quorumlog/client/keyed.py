@@ -23,6 +23,7 @@ import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
+from itertools import starmap
 from typing import Final, NamedTuple, TypeVar
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -52,7 +53,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.records import encode_body, record_data
 from quorumlog.log.key_index.conditions import shown_expectation
-from quorumlog.log.key_index.reading import decoded
+from quorumlog.log.key_index.reading import EncodedRecord, decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
@@ -94,6 +95,8 @@ _FIRST_PAGE: Final = 100
 _FITTING_PAGE: Final = 3
 """This number of items always fits into a message: one has at most 4 MiB, and a message 16 MiB."""
 _MAX_PAGE_GROWTH: Final = 4
+_FULL_PAGE: Final = 1000
+"""The most records that a node returns."""
 
 
 class RecordPage(NamedTuple):
@@ -104,9 +107,14 @@ class RecordPage(NamedTuple):
         next_count: a suitable ``max_records`` for the next page.
     """
 
-    records: Sequence[VersionedRecord]
+    encoded: Sequence[EncodedRecord]
     next_version: int | None
     next_count: int = 0
+
+    @property
+    def records(self) -> list[VersionedRecord]:
+        """Decodes them at each use."""
+        return list(starmap(decoded, self.encoded))
 
 
 class SeenOffsets:
@@ -144,6 +152,8 @@ class KeyedCalls:
         record id. If the program repeats such an append, the new call continues with its doubt."""
         self._partition: int | None = None
         self._seen: SeenOffsets | None = None
+        self._node_limits_bytes = False
+        """Whether the node that has answered the last read also limits a page by its size."""
 
     def in_partition(self, partition: int, seen: SeenOffsets | None = None) -> "KeyedCalls":
         """Return a copy that looks for every key in ``partition``, however many partitions the
@@ -333,19 +343,39 @@ class KeyedCalls:
             return await self.read(
                 topic, key, version, reverse, _FITTING_PAGE, min_offset, topic_id
             )
+        self._node_limits_bytes = response.has_stream  # both came with release 0.3
         records = [
-            decoded(each.record, each.offset, each.timestamp_ms, each.version)
+            (each.record, each.offset, each.timestamp_ms, each.version)
             for each in response.records[:]
         ]
+        return self._page(request, records, response.has_more)
+
+    def _page(
+        self, request: pb.ReadKeyRequest, records: Sequence[EncodedRecord], has_more: bool
+    ) -> RecordPage:
+        """Note that ``records`` were seen, and plan the next request."""
         if records and self._seen is not None:
-            self._seen.add(records[0 if reverse else -1].offset)
-        if not response.has_more or not records:
+            _, newest_offset, _, _ = records[0 if request.reverse else -1]
+            self._seen.add(newest_offset)
+        if not has_more or not records:
             return RecordPage(records, None)
-        next_version = records[-1].version + (-1 if reverse else 1)
+        _, _, _, last_version = records[-1]
+        next_version = last_version + (-1 if request.reverse else 1)
         # It grows in steps, because the next records may be far larger.
-        fitting_count = _next_count(len(records), response.ByteSize())
+        fitting_count = _next_count(len(records), sum(len(record) for record, _, _, _ in records))
         next_count = min(fitting_count, _MAX_PAGE_GROWTH * request.max_records)
         return RecordPage(records, next_version if next_version >= 0 else None, next_count)
+
+    async def all_records(self, topic: str, key: bytes, topic_id: str) -> list[EncodedRecord]:
+        """The records of ``key``, oldest first, in as few requests as possible."""
+        records: list[EncodedRecord] = []
+        version: int | None = None
+        count = _FULL_PAGE if self._node_limits_bytes else _FIRST_PAGE
+        while True:
+            page, version, count = await self.read(topic, key, version, False, count, 0, topic_id)
+            records += page
+            if version is None:
+                return records
 
     @complete_read
     async def records(
@@ -358,7 +388,7 @@ class KeyedCalls:
                 topic, key, version, reverse, count, 0, topic_id
             )
             for record in records:
-                yield record
+                yield decoded(*record)
             if version is None:
                 return
 

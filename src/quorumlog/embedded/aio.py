@@ -89,6 +89,7 @@ if TYPE_CHECKING:
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
     from quorumlog.log.backup.log_copy import CopiedLog
+    from quorumlog.log.key_index.reading import EncodedRecord
 
 T = TypeVar("T")
 _Read = Callable[[int | str | None], AsyncIterator[Any]]
@@ -267,8 +268,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def _oldest(self, key: bytes) -> KeyStart | None:
         return await self._run_read(partial(self._log._oldest, key))
 
-    async def _all_records(self, key: bytes) -> list[VersionedRecord[Any]]:
-        return [record async for record in self.read_key(key)]
+    async def _all_records(self, key: bytes) -> "list[EncodedRecord]":
+        return await self._run_read(partial(self._log._all_records, key))
 
     async def _tail(self, key: bytes, count: int) -> KeyTail:
         return await self._run_read(partial(self._log._tail, key, count))

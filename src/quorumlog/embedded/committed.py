@@ -7,7 +7,7 @@ The outcomes take one pass over the log. It happens only when a batch with the f
 turns up, so the modules of the node that it needs are imported then too.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from threading import Lock
@@ -59,9 +59,12 @@ class CommittedLog(Log):
     def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
         return self.as_read(super().slice(first_index, max_bytes))
 
-    def batch_at(self, offset: int) -> Batch:
-        batch = super().batch_at(offset)
-        return self.as_read([batch])[0] if batch.header.flags else batch
+    def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        found = super().batches_at(offsets)
+        batches = list(found.values())
+        if not has_transactional(batches):
+            return found
+        return dict(zip(found, self.as_read(batches), strict=True))
 
     def stream(self, first_index: int, first_bytes: int = STREAM_BYTES) -> Iterator[list[Batch]]:
         for batches in super().stream(first_index, first_bytes):

@@ -24,6 +24,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from functools import partial
+from itertools import chain, starmap
 from threading import Lock, get_ident, main_thread
 from typing import Final, TypeVar
 
@@ -43,7 +44,7 @@ from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownReco
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.reading import earlier_versions, read_entries
+from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.runtime.complete_reads import complete_read
@@ -347,6 +348,16 @@ class KeyedLog:
         self, key: bytes, version: int, *, reverse: bool, page: int = _FIRST_PAGE
     ) -> Iterator[VersionedRecord]:
         """The records of ``key`` from ``version`` on, or back from it."""
+        for records in self._pages(key, version, reverse, page):
+            yield from starmap(decoded, records)
+
+    def all_records(self, key: bytes) -> list[EncodedRecord]:
+        """The records of ``key``, oldest first."""
+        return list(chain.from_iterable(self._pages(key, 0, reverse=False, page=_MAX_PAGE)))
+
+    def _pages(
+        self, key: bytes, version: int, reverse: bool, page: int
+    ) -> Iterator[list[EncodedRecord]]:
         while True:
             entries = self._query(partial(self._index.entries, key, version, page, reverse=reverse))
             try:

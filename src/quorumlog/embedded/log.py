@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
     from quorumlog.log.inspection.damage import Finding
+    from quorumlog.log.key_index.reading import EncodedRecord
     from quorumlog.log.key_index.store import KeyStore
 
 T = TypeVar("T")
@@ -369,9 +370,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def _oldest(self, key: bytes) -> KeyStart | None:
         return self._require_keyed().oldest(key)
 
-    def _all_records(self, key: bytes) -> list[VersionedRecord[Any]]:
+    def _all_records(self, key: bytes) -> "list[EncodedRecord]":
         """All records of ``key``, oldest first. For event stores."""
-        return list(self.read_key(key))
+        return self._require_keyed().all_records(key)
 
     def _tail(self, key: bytes, count: int) -> KeyTail:
         """The newest ``count`` records of ``key``, oldest first. For event stores."""

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from typing import Protocol
 
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import (
     Appended,
@@ -100,8 +101,8 @@ class EventLog(Protocol):
         """As ``append_keyed``, with ``conditions`` that are valid already."""
         ...
 
-    def _all_records(self, key: bytes) -> list[VersionedRecord]:
-        """Return what ``read_key`` would, without the cost of an iterator."""
+    def _all_records(self, key: bytes) -> list[EncodedRecord]:
+        """Return what ``read_key`` would, without decoding it."""
         ...
 
     def _oldest(self, key: bytes) -> KeyStart | None:
@@ -178,7 +179,7 @@ class AsyncEventLog(Protocol):
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt: ...
 
-    async def _all_records(self, key: bytes) -> list[VersionedRecord]: ...
+    async def _all_records(self, key: bytes) -> list[EncodedRecord]: ...
 
     async def _oldest(self, key: bytes) -> KeyStart | None: ...
 

@@ -1,4 +1,4 @@
-"""Chooses the events that ``read_all`` and subscriptions return, among the records of a log.
+"""Chooses the events that ``load``, ``read_all`` and subscriptions return, among some records.
 
 A projection reads millions of events, and uses little more than their type and data. Decoding a
 record with its headers takes longer than such a handler. So an event in the usual encoding is cut
@@ -32,7 +32,7 @@ from typing import Any, Final
 
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import CODEC, SCHEMA, SUBJECT, TYPE, Event
-from quorumlog.eventstore.translation import events_of, is_untyped_event, stream_prefix
+from quorumlog.eventstore.translation import events_of, is_event, is_untyped_event, stream_prefix
 from quorumlog.log.format.records import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
@@ -152,6 +152,16 @@ class EventFilter:
         except (KeyError, ValueError):
             return None
         return kind
+
+
+class StreamFilter(EventFilter):
+    """A filter for the records of one stream. It omits the event that has deleted the stream."""
+
+    def __init__(self, types: EventTypes) -> None:
+        super().__init__(types, None, "")
+
+    def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
+        return list(filter(is_event, records))
 
 
 class _Kind:

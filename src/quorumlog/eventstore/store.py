@@ -47,7 +47,7 @@ from quorumlog.eventstore.ports import (
     RecordReader,
     SnapshotStore,
 )
-from quorumlog.eventstore.selection import EventFilter
+from quorumlog.eventstore.selection import EventFilter, StreamFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
 from quorumlog.eventstore.translation import (
@@ -56,7 +56,6 @@ from quorumlog.eventstore.translation import (
     deletion_condition,
     deletion_record,
     events_of,
-    is_event,
     is_event_within,
     new_records,
     stream_key,
@@ -64,6 +63,7 @@ from quorumlog.eventstore.translation import (
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.reading import EncodedRecords, decoded
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
@@ -320,9 +320,13 @@ class EventStore:
 
     def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
-        records = self._log._all_records(stream_key(stream))
-        events = self._events_of(list(filter(is_event, records)))
-        return LoadedStream(stream, events, _newest=records[-1] if records else None)
+        encoded = self._log._all_records(stream_key(stream))
+        records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
+        events: Sequence[Event] | None = chosen.plain_events(records)
+        if events is None:
+            events = self._events_of(chosen.select(records))
+        newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
+        return LoadedStream(stream, events, _newest=newest)
 
     def aggregates(
         self,

@@ -54,14 +54,14 @@ class Cold(Brokers):
         return read() if result is None else result.result()
 
     def evict_records(self):
-        batch_at = self.replica.log.batch_at
+        batches_at = self.replica.log.batches_at
 
-        def from_disk(offset):
+        def from_disk(offsets):
             if not may_block():
                 raise WouldBlock
-            return batch_at(offset)
+            return batches_at(offsets)
 
-        self.replica.log.batch_at = from_disk
+        self.replica.log.batches_at = from_disk
 
     async def held(self, call):
         task = asyncio.ensure_future(call)
@@ -136,10 +136,10 @@ async def test_a_stream_in_use_needs_no_thread():
 async def test_a_long_cached_stream_is_read_in_steps():
     async with cold_stream() as cluster:
         cluster.disk_answers.set()
-        for _ in range(EVENTS):
+        for _ in range(7 * EVENTS):
             await cluster.broker.produce("t", 0, event())
         scheduler = let_steps_take(0.001)
-        assert await cluster.versions() == [*range(2 * EVENTS)]
+        assert await cluster.versions() == [*range(8 * EVENTS)]
         assert scheduler.waited_s[Work.READ]
 
 

@@ -55,13 +55,14 @@ async def stream_that_was_read() -> AsyncIterator[Stream]:
 @pytest.fixture
 def offsets(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The offsets whose batches were read from a log."""
-    read, batch_at = [], ReadableLog.batch_at
+    read, batches_at = [], ReadableLog.batches_at
 
-    def noted(log: ReadableLog, offset: int) -> Batch:
-        read.append(offset)
-        return batch_at(log, offset)
+    def noted(log: ReadableLog, offsets: list[int]) -> dict[int, Batch]:
+        found = batches_at(log, offsets)
+        read.extend(found)
+        return found
 
-    monkeypatch.setattr(ReadableLog, "batch_at", noted)
+    monkeypatch.setattr(ReadableLog, "batches_at", noted)
     return read
 
 

@@ -428,13 +428,13 @@ def test_a_read_by_key_skips_records_that_are_deleted_meanwhile(
     log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
     for _ in range(40):
         log.append_keyed([(b"a", b"x" * 500)])
-    read = log.source.batch_at
+    read = log.source.batches_at
 
-    def delete_and_read(*arguments: int) -> object:
+    def delete_and_read(*arguments: list[int]) -> object:
         log.delete_before(30)
         return read(*arguments)
 
-    monkeypatch.setattr(log.source, "batch_at", delete_and_read)
+    monkeypatch.setattr(log.source, "batches_at", delete_and_read)
     assert versions(log, b"a") == list(range(30, 40))
     log.close()
 

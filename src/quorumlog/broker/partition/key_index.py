@@ -388,7 +388,7 @@ class PartitionKeyIndex:
         offsets = [entry.offset for entry in entries if entry.offset < log.start_offset]
         batches = await self._uploaded.batches_at(offsets)
         page = PageReader(list(takewhile(lambda entry: entry.offset in batches, entries)))
-        while not page.read_some(batches.__getitem__):
+        while not page.read_some(lambda _: batches):
             await defer_if_long(Work.READ)
         return page
 

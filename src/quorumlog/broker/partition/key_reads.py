@@ -36,8 +36,8 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
     loaded: dict[int, Batch] = {}
     per_thread = _ENTRIES_PER_THREAD
 
-    def find(offset: int) -> Batch:
-        return loaded.get(offset) or replica.log.batch_at(offset)
+    def find(offsets: Sequence[int]) -> dict[int, Batch]:
+        return loaded if offsets[0] in loaded else replica.log.batches_at(offsets)
 
     while True:
         try:
@@ -71,12 +71,13 @@ async def _load(replica: Replica, entries: Sequence[Entry]) -> dict[int, Batch]:
 
 def _batches_at(log: ReadableLog, offsets: Sequence[int]) -> dict[int, Batch]:
     found: dict[int, Batch] = {}
-    batch, size_bytes = None, 0
-    for offset in offsets:
-        if batch is None or not batch.header.base_offset <= offset < batch.header.next_offset:
+    last, size_bytes = None, 0
+    for number, offset in enumerate(offsets):
+        if offset not in found:
             if size_bytes >= _BYTES_PER_THREAD:
                 break
-            batch = log.batch_at(offset)
-            size_bytes += batch.size_bytes
-        found[offset] = batch
+            found |= log.batches_at(offsets[number:])
+        if found[offset] is not last:
+            last = found[offset]
+            size_bytes += last.size_bytes
     return found

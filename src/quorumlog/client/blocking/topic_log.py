@@ -16,6 +16,7 @@ from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.net.loop_pool import GRPC_LOOPS
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
@@ -62,7 +63,7 @@ class TopicLog(Handle):
     ) -> Receipt:
         return self._background.run_direct(self._log._append_events(records, conditions))
 
-    def _all_records(self, key: bytes) -> list[VersionedRecord]:
+    def _all_records(self, key: bytes) -> list[EncodedRecord]:
         return self._background.run_direct(self._log._all_records(key))
 
     def _oldest(self, key: bytes) -> KeyStart | None:

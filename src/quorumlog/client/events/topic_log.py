@@ -35,7 +35,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_versions
-from quorumlog.log.key_index.reading import records_in
+from quorumlog.log.key_index.reading import EncodedRecord, records_in
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT
@@ -124,18 +124,8 @@ class AsyncTopicLog:
         async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
             yield record
 
-    async def _all_records(self, key: bytes) -> list[VersionedRecord]:
-        topic_id = await self._open()
-        records: list[VersionedRecord] = []
-        version: int | None = None
-        count = 0
-        while True:
-            page, version, count = await self._keyed.read(
-                self._topic, key, version, False, count, 0, topic_id
-            )
-            records += page
-            if version is None:
-                return records
+    async def _all_records(self, key: bytes) -> list[EncodedRecord]:
+        return await self._keyed.all_records(self._topic, key, await self._open())
 
     async def _oldest(self, key: bytes) -> KeyStart | None:
         page = await self._keyed.read(
@@ -147,7 +137,7 @@ class AsyncTopicLog:
             min_offset=0,
             topic_id=await self._open(),
         )
-        if not page.records:
+        if not page.encoded:
             return None
         oldest = page.records[0]
         return KeyStart(oldest.version, oldest.offset, is_tombstone=oldest.value is None)
@@ -162,7 +152,7 @@ class AsyncTopicLog:
             min_offset=0,
             topic_id=await self._open(),
         )
-        return KeyTail(list(reversed(page.records)), is_whole=page.next_version is None)
+        return KeyTail(page.records[::-1], is_whole=page.next_version is None)
 
     async def version_at(self, key: bytes, offset: int) -> int:
         # Asked first, or a record that is appended between the two calls would count as earlier.
@@ -178,7 +168,7 @@ class AsyncTopicLog:
             min_offset=offset,
             topic_id=await self._open(),
         )
-        return page.records[0].version if page.records else newest.version + 1
+        return page.records[0].version if page.encoded else newest.version + 1
 
     async def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
@@ -191,7 +181,7 @@ class AsyncTopicLog:
             min_offset=0,
             topic_id=await self._open(),
         )
-        return page.records[0] if page.records else None
+        return page.records[0] if page.encoded else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
         async for key in self._client._keyed_calls.keys(self._topic, prefix, await self._open()):
@@ -585,7 +575,7 @@ class TopicReader:
             self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
         )
         records = [record for record in page.records if record.offset < self.end_offset]
-        if page.next_version is None or len(records) < len(page.records):
+        if page.next_version is None or len(records) < len(page.encoded):
             return records, _Place(self.end_offset)
         return records, _Place(records[-1].offset + 1, page.next_version, page.next_count)
 

@@ -51,7 +51,7 @@ class AsyncTopicSnapshots:
                     min_offset=0,
                     topic_id=None,
                 )
-                return page.records[0].value if page.records else None
+                return page.records[0].value if page.encoded else None
         return None
 
     async def put(self, stream: bytes, name: str, data: bytes) -> None:
