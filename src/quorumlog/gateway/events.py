@@ -29,7 +29,7 @@ from quorumlog.types import ABSENT, Start, VersionedRecord
 MAX_EVENTS: Final = 1000
 """The most events of an append, or of a page of a stream."""
 _MAX_TYPES: Final = 1000
-_MAX_LOGS: Final = 1000
+_MAX_CHECKED_IDS: Final = 1000
 _NO_STREAM: Final = -1
 _CEILING_BYTES: Final = MAX_BYTES // 2
 """A read holds memory while it fetches from the leader, which may be this node and need more."""
@@ -41,7 +41,7 @@ class EventCalls:
     def __init__(self, client: AsyncClient, services: ReadServices) -> None:
         self._client = client
         self._broker = services.broker
-        self._logs: dict[tuple[str, TopicId], AsyncTopicLog] = {}
+        self._checked_ids: set[str] = set()
         self._memory = services.broker.response_memory
         self._heartbeat_s = services.limits.heartbeat_s
 
@@ -57,7 +57,7 @@ class EventCalls:
         for event in request.events:
             await defer_if_long(Work.BULK_WRITE)
             records.append(record_of(key, event))
-        log = self._log(request.topic)
+        log = await self._log(request.topic)
         try:
             receipt = await log._append_events(records, expected)
         except ConditionFailed as error:
@@ -78,7 +78,7 @@ class EventCalls:
 
     async def _page(self, request: pb.ReadStreamRequest) -> pb.ReadStreamResponse:
         key = stream_key(request.stream)
-        log = self._log(request.topic)
+        log = await self._log(request.topic)
         response = pb.ReadStreamResponse()
         last, size_bytes = None, 0
         async with aclosing(log.read_key(key, request.from_version)) as records:
@@ -134,17 +134,19 @@ class EventCalls:
         finally:
             reader.release()
 
-    def _log(self, topic: str) -> AsyncTopicLog:
-        """Logs are kept, because opening one asks all nodes. Each stays with one topic id."""
+    async def _log(self, topic: str) -> AsyncTopicLog:
+        """Return a new log. One that calls shared would fail for ever once a recovery has lost an
+        event that it has seen. Only the check of the topic is kept, because it costs a call."""
         metadata = self._broker.metadata
-        if not metadata.has_topic(topic):
-            return AsyncTopicLog(self._client, topic)
-        key = topic, metadata.topic_id(topic)
-        if key not in self._logs:
-            if len(self._logs) >= _MAX_LOGS:
-                self._logs.clear()
-            self._logs[key] = AsyncTopicLog(self._client, topic)
-        return self._logs[key]
+        if metadata.has_topic(topic):
+            topic_id = text_of(metadata.topic_id(topic))
+            if topic_id in self._checked_ids:
+                return AsyncTopicLog(self._client, topic, checked_id=topic_id)
+        if len(self._checked_ids) >= _MAX_CHECKED_IDS:
+            self._checked_ids.clear()
+        log = AsyncTopicLog(self._client, topic)
+        self._checked_ids.add(await log._open())
+        return log
 
     async def _open_reader(self, request: pb.ReadEventsRequest) -> tuple[TopicReader, TopicId]:
         key = stream_key(request.stream) if request.stream else None

@@ -86,14 +86,16 @@ class AsyncTopicLog:
         fencing_token: int | None = None,
         *,
         may_create: bool = True,
+        checked_id: str | None = None,
     ) -> None:
+        """``checked_id`` is the id of a topic that another log has opened already."""
         self._may_create = may_create
         self._client = client
         self._seen = SeenOffsets()
         self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION, self._seen)
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
-        self._topic_id: str | None = None
+        self._topic_id = checked_id
         self._opening = asyncio.Lock()
         self._closed = asyncio.Event()
 
