@@ -381,6 +381,7 @@ class AdminService:
             leader=view.leader,
             restored=_restore_message(metadata.restored),
             feature_level=level_text(metadata.level),
+            responder=self._broker.node_id,
         )
 
     async def TransferLeadership(

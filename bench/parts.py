@@ -17,6 +17,7 @@ from bench.figures import Figure, Scale
 from bench.handlers import measure_handlers
 from bench.loads.measure import measure_loads
 from bench.mixed.measure import measure_mixed
+from bench.one_address import measure_one_address
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.plain import measure_plain
@@ -70,6 +71,7 @@ PARTS: Final[dict[str, Measure]] = {
     **PUBLISHED,
     "handlers": _table_of(measure_handlers),
     "plain": _table_of(measure_plain),
+    "relay": _table_of(measure_one_address),
     "soak": measure_soak,
 }
 

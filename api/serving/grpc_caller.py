@@ -11,6 +11,7 @@ it. A node proves that it is one by its certificate, or by a token that ``NodeTo
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, Final
@@ -22,11 +23,13 @@ from quorumlog.broker.access.callers import (
     FORWARDED,
     ON_BEHALF,
     PASSWORD_NAME,
+    RELAYED_FOR,
     Caller,
     Certificate,
     Credentials,
     NodeTokens,
 )
+from quorumlog.broker.access.gate import Gate
 from quorumlog.errors import Unauthenticated
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
@@ -42,7 +45,7 @@ class GrpcCaller(Caller):
     Create it in the task of its call. In other tasks, ``CALL_DETAILS`` may belong to another call.
     """
 
-    __slots__ = ("_address", "_details", "_method", "context")
+    __slots__ = ("_address", "_details", "_is_relayed", "_method", "context")
 
     GONE = grpc.aio.BaseError
 
@@ -51,6 +54,19 @@ class GrpcCaller(Caller):
         self._method = method
         self._details = CALL_DETAILS.get()
         self._address = ""
+        self._is_relayed = False
+
+    def accept_relay(self, gate: Gate) -> None:
+        """If a node has relayed the call, stand for the connection of its client from now on."""
+        claimed = header_in(self._metadata(), RELAYED_FOR)
+        if not claimed:
+            return
+        self._is_relayed = True
+        if gate.is_on or gate.needs_node_token or self.certificate() is not None:
+            with suppress(Unauthenticated):  # the gate refuses the call
+                self._address = self.credentials(gate.node_tokens).origin
+        else:
+            self._address = claimed  # nodes have no way to prove that they are nodes
 
     def credentials(self, node_tokens: NodeTokens) -> Credentials:
         """If the caller has both a client's token and a certificate, the token counts."""
@@ -105,6 +121,8 @@ class GrpcCaller(Caller):
         ``principal`` is empty unless the caller has authenticated as a client. The *origin* in
         credentials is the address of the HTTP client on whose behalf a node calls.
         """
+        if self._is_relayed:
+            return False
         for key, _ in self._metadata():
             if key in (FORWARDED, ON_BEHALF):
                 # A client must not escape its limits with these keys. Only a node can name an
@@ -120,6 +138,14 @@ class GrpcCaller(Caller):
         if details is not None and details.method == self._method:
             return details.invocation_metadata or ()
         return self.context.invocation_metadata() or ()
+
+
+def header_in(metadata: Any, name: str) -> str:
+    """Return the value of a header, or ``""``."""
+    for key, value in metadata or ():
+        if key == name:
+            return str(value)
+    return ""
 
 
 @lru_cache(maxsize=4096)

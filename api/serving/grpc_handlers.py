@@ -15,13 +15,14 @@ from typing import Any, Final
 import grpc
 
 from quorumlog.api.serving.duplex import AwaitedMessages, Messages
-from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller
+from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
+from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
 from quorumlog.api.serving.methods import Method, MethodTable
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
-from quorumlog.net.channels import reader_of
+from quorumlog.net.channels import TARGET_KEY, reader_of
 from quorumlog.net.rpc_status import status_of
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tcp_streams.listener import StreamListener
@@ -40,15 +41,19 @@ class GrpcHandlers:
         table: MethodTable,
         replication: grpc.GenericRpcHandler | None = None,
         listener: StreamListener | None = None,
+        relay: GrpcRelay | None = None,
     ) -> None:
         """``replication`` serves the stream between nodes, which decodes its messages itself.
-        Clients can move the messages of duplex methods to the port of ``listener``."""
+        Clients can move the messages of duplex methods to the port of ``listener``. ``relay`` takes
+        the calls of clients that name another node."""
         listener = listener or StreamListener()
         self._handlers = {
             path: handler_of(method, listener) for path, method in table.methods.items()
         }
         self._replication = replication
         self._gate = table.gate
+        self._methods = table.methods
+        self._relay = relay
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler for a call, or None for an unknown method. gRPC calls this at the
@@ -56,6 +61,11 @@ class GrpcHandlers:
         # `GrpcCaller` takes the metadata from there, which is faster than decoding it again.
         CALL_DETAILS.set(details)
         handler = self._handlers.get(details.method)
+        if handler is not None and self._relay is not None:
+            method = self._methods[details.method]
+            target = header_in(details.invocation_metadata, TARGET_KEY)
+            if target and method.is_for_clients and not self._relay.is_this_node(target):
+                return _relaying(self._relay, method, target)
         if handler is not None or self._replication is None:
             return handler
         unchecked = self._replication.service(details)
@@ -68,7 +78,7 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
 
     async def unary(encoded: bytes, context: Any) -> Any:
         try:
-            return await method.unary(encoded, _begin_call(context, path))
+            return await method.unary(encoded, _begin_call(context, method))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -78,7 +88,7 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
             return encoded
 
         try:
-            await method.stream(receive, context.write, _begin_call(context, path))
+            await method.stream(receive, context.write, _begin_call(context, method))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -101,9 +111,10 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     await context.abort(*status_of(error, localized))
 
 
-def _begin_call(context: Any, path: str) -> GrpcCaller:
+def _begin_call(context: Any, method: Method) -> GrpcCaller:
     """Return the caller, for whose connection the task of the call works from now on."""
-    caller = GrpcCaller(context, path)
+    caller = GrpcCaller(context, method.path)
+    caller.accept_relay(method.gate)
     CLIENT.set(caller.address())
     return caller
 
@@ -111,7 +122,7 @@ def _begin_call(context: Any, path: str) -> GrpcCaller:
 async def _serve_duplex(method: Method, context: Any, listener: StreamListener) -> None:
     """Serve a call with streams in both directions. If the caller asks for it in its metadata,
     offer to continue on plain TCP, which is faster (``net/tcp_streams/``)."""
-    caller = _begin_call(context, method.path)
+    caller = _begin_call(context, method)
     is_admitted = False
 
     # The method calls this only after it has admitted the caller.
@@ -136,6 +147,22 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
             if not is_admitted:
                 await _await_first_request(context)
             await abort(context, error, method.path)
+
+
+def _relaying(relay: GrpcRelay, method: Method, target: str) -> Any:
+    """Return a handler that admits the caller, and leaves all further checks to ``target``."""
+
+    async def serve(unused: object, context: Any) -> None:
+        caller = GrpcCaller(context, method.path)
+        try:
+            CheckedCall(method.gate, method.path, rule_of(method.path), caller)
+            await relay.serve(method, target, caller)
+        except QuorumlogError as error:
+            await abort(context, error)
+        except RelayFailed as failure:
+            await context.abort(*failure.status)
+
+    return grpc.stream_stream_rpc_method_handler(serve)
 
 
 def _admitting(handler: Any, path: str, gate: Gate) -> Any:

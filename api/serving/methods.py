@@ -62,6 +62,7 @@ class Method:
         path: ``/package.Service/Name``.
         is_stream: :meth:`stream` serves it, and not :meth:`unary`.
         is_duplex: its stream takes any number of requests, and not exactly one.
+        is_for_clients: it is neither for nodes only, nor open like the health service.
         handler: takes the checked request, or the ``Duplex`` of a duplex stream, and the caller.
     """
 
@@ -82,20 +83,20 @@ class Method:
         self.is_duplex = is_duplex
         self.handler = handler
         self._decode = decode
-        self._gate = gate
+        self.gate = gate
         self._rule = rule_of(path)
         self._requests = requests
         self._tenants = tenants or Tenants(gate)
         self._rates = self._tenants.rates
         self._costs = self._rule.cost
-        self._is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
+        self.is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
 
     async def unary(self, encoded: bytes, caller: Caller) -> bytes:
         arrived_s = perf_counter()
         rule = self._rule
         peer = read_from = None
         try:
-            call = CheckedCall(self._gate, self.path, rule, caller)
+            call = CheckedCall(self.gate, self.path, rule, caller)
             peer = self._connect(call, caller)
             request = call.check(self._decode(encoded))
             if self._rates.are_set:
@@ -137,7 +138,7 @@ class Method:
         count.value += 1
         peer = None
         try:
-            call = CheckedCall(self._gate, self.path, self._rule, caller)
+            call = CheckedCall(self.gate, self.path, self._rule, caller)
             peer = self._connect(call, caller)
             await call.run(self._respond(call, connect, caller))
         except Exception as error:
@@ -155,10 +156,10 @@ class Method:
         """Count the connection of a client, and return it. None if the call comes from no such
         connection. The limit does not apply to methods without a cost: those are for operators, who
         must be able to correct a limit."""
-        if not self._is_for_clients:
+        if not self.is_for_clients:
             return None
         principal = call.principal
-        if not (address := caller.connection(principal, self._gate.node_tokens)):
+        if not (address := caller.connection(principal, self.gate.node_tokens)):
             return None
         peer = Peer("grpc", address, principal)
         self._tenants.connect(peer, self.path, is_limited=self._costs is not None)
@@ -172,7 +173,7 @@ class Method:
         if self._costs is None or self._costs.cost is None:
             return None
         cost = self._costs.cost(request, size_bytes)
-        if cost.reads and caller.is_forwarded(call.principal, self._gate.node_tokens):
+        if cost.reads and caller.is_forwarded(call.principal, self.gate.node_tokens):
             # The other node gets whole batches, and counts the part that it sends to its client.
             cost = cost._replace(reads=False)
         turn = self._rates.book(call.principal, cost, is_call=True)

@@ -21,7 +21,14 @@ from support.benchmark_pages import copy_pages, section_of
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "rows"),
-    [("capacity", 4), ("eventstore", 4), ("coordination", 4), ("partitions", 5), ("workers", 1)],
+    [
+        ("capacity", 4),
+        ("eventstore", 4),
+        ("coordination", 4),
+        ("partitions", 5),
+        ("workers", 1),
+        ("relay", 3),
+    ],
 )
 def test_every_figure_is_measured(tmp_path, part, rows):
     report = PARTS[part](tmp_path, Scale(repeats=1, factor=0.005))

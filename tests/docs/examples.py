@@ -26,7 +26,7 @@ PAGES: Final = [
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
 
-STATIC: Final = {"", "ini", "json", "properties", "text", "toml", "yaml"}
+STATIC: Final = {"", "haproxy", "ini", "json", "nginx", "properties", "text", "toml", "yaml"}
 """Languages of blocks that are no programs."""
 
 _BLOCK: Final = re.compile(

@@ -10,10 +10,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
+from unittest.mock import patch
 
 import pytest
 
 from quorumlog import Tls
+from quorumlog.net import channels
 from quorumlog.testing.ports import reserve_port, text_of
 from support.waiting import wait_for
 
@@ -51,6 +53,17 @@ def running_proxy(
 
         wait_for(f"{kind} listens", listens)
         yield text_of(place)
+
+
+@contextmanager
+def unreachable(servers: Sequence[str], *, is_silent: bool = False) -> Iterator[None]:
+    """In the block, new connections of this process's clients to ``servers`` are refused, or
+    get no response."""
+    with reserve_port() as port, patch.dict(channels.routes):
+        if is_silent:
+            port.listen()
+        channels.routes.update(dict.fromkeys(servers, text_of(port.getsockname())))
+        yield
 
 
 def default_limits(text: str) -> str:

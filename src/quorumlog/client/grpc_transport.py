@@ -29,7 +29,9 @@ from quorumlog.errors import (
 )
 from quorumlog.net.channels import (
     CLIENT_OPTIONS,
+    CONNECT_TIMEOUT_S,
     RELOAD_WAIT_S,
+    TARGET_KEY,
     Metadata,
     NodeChannel,
     other_port,
@@ -43,7 +45,9 @@ from quorumlog.net.tls.certificates import Certificates
 from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import permissions_pb2
+from quorumlog.protocol.doubt import not_sent
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.tasks import is_being_cancelled
 from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
@@ -81,6 +85,12 @@ class GrpcConnector:
     def connect(self, address: str) -> Connection:
         return GrpcConnection(address, self._certificates, self._metadata)
 
+    def connect_through(self, server: str, address: str) -> Connection:
+        def metadata() -> Metadata:
+            return (*self._metadata(), (TARGET_KEY, address))
+
+        return GrpcConnection(server, self._certificates, metadata, is_relayed=True)
+
 
 class GrpcConnection:
     """The ``Connection`` to one node. It maps gRPC's errors to ``quorumlog.errors``."""
@@ -90,7 +100,10 @@ class GrpcConnection:
         address: str,
         certificates: Certificates | None = None,
         metadata: Callable[[], Metadata] = tuple,
+        *,
+        is_relayed: bool = False,
     ) -> None:
+        self._is_relayed = is_relayed
         self._metadata = metadata
         channel = NodeChannel(address, CLIENT_OPTIONS, certificates, PendingOperations())
         self._channel: NodeChannel | None = channel
@@ -145,7 +158,7 @@ class GrpcConnection:
             raise OutcomeUnknown(f"gRPC did not end {method} in time") from error
         except asyncio.CancelledError as error:
             # gRPC also raises CancelledError if the channel is closed during the call.
-            if _is_cancelled():
+            if is_being_cancelled():
                 raise
             if self._channel is None:
                 raise Closed("this client is closed") from error
@@ -168,9 +181,7 @@ class GrpcConnection:
         except NodeTooOld:
             return "0.1"  # only that release lacks the call
         except OutcomeUnknown as error:
-            unsent = Unavailable(f"{self._address} did not tell its release: {error}")
-            unsent.is_definite = True
-            raise unsent from error
+            raise not_sent(f"{self._address} did not tell its release: {error}") from error
         except Unavailable as error:
             error.is_definite = True  # the request itself was not sent
             raise
@@ -195,7 +206,8 @@ class GrpcConnection:
                 call, response_type, reader_of(call), self._diagnosis, self._address, method
             )
         call = channel.stream_stream(method)(metadata=((METADATA_KEY, "1"), *self._metadata()))
-        stream = DuplexStream(
+        kind = RelayedStream if self._is_relayed else DuplexStream
+        stream = kind(
             call, response_type, self._address, method, self._diagnosis, self._certificates
         )
         self._stream_calls.add(call)
@@ -268,7 +280,7 @@ class GrpcStream(Generic[MessageT]):
         if isinstance(error, asyncio.CancelledError):
             # gRPC also raises this if the call was cancelled. Without this distinction, the task
             # that uses a broken stream would end as if it had been cancelled itself.
-            if _is_cancelled() or not self._call.done():
+            if is_being_cancelled() or not self._call.done():
                 raise error
         elif self._call.done() and not self._cancelled:
             # gRPC reports the use of a call after its end without the cause.
@@ -304,6 +316,12 @@ class DuplexStream(GrpcStream[MessageT]):
         self._responses = 0
         call.add_done_callback(lambda _: messages.close())
 
+    async def wait_open(self) -> None:
+        try:
+            await self._call.wait_for_connection()
+        except _FAILURES as error:
+            await self._raise_for(error)
+
     async def send(self, request: Message) -> None:
         encoded = request.SerializeToString()
         if self.messages.send_now(encoded):
@@ -317,12 +335,15 @@ class DuplexStream(GrpcStream[MessageT]):
         response = await super().receive()
         self._responses += 1
         if self._responses == SWITCH_AFTER_RESPONSES:
-            # The metadata has arrived before the first response, so this does not wait.
-            offer = (await self._call.initial_metadata()).get(METADATA_KEY) or ""
-            self.messages.connect(
-                offer, partial(other_port, self._address), _log_no_tcp, self._certificates
-            )
+            await self._switch()
         return response
+
+    async def _switch(self) -> None:
+        # The metadata has arrived before the first response, so this does not wait.
+        offer = (await self._call.initial_metadata()).get(METADATA_KEY) or ""
+        self.messages.connect(
+            offer, partial(other_port, self._address), _log_no_tcp, self._certificates
+        )
 
     async def deliver_responses(self, handler: Callable[[MessageT], None]) -> None:
         """On TCP, ``handler`` runs as soon as a response is read from the socket."""
@@ -339,6 +360,37 @@ class DuplexStream(GrpcStream[MessageT]):
             raise self._damaged(_UNDECODABLE) from error
 
 
+class RelayedStream(DuplexStream[MessageT]):
+    """A duplex stream through a proxy or another node. Their connection says nothing about the
+    node, so the stream is open only when the headers of the response have arrived."""
+
+    _is_open = False
+
+    async def wait_open(self) -> None:
+        try:
+            # A proxy may have passed this one call to a node that hangs.
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                headers = await self._call.initial_metadata()
+        except TimeoutError:
+            raise not_sent(f"no node has accepted the stream at {self._address}") from None
+        if METADATA_KEY in headers:
+            self._is_open = True
+            return
+        await self._call.code()  # the call has failed, and its status follows
+        try:
+            await super().wait_open()
+        except (OutcomeUnknown, Unavailable) as error:
+            raise not_sent(str(error)) from error
+
+    async def send(self, request: Message) -> None:
+        if not self._is_open:
+            await self.wait_open()
+        await super().send(request)
+
+    async def _switch(self) -> None:
+        """The stream port is on a host that this client cannot reach."""
+
+
 def _error_of(error: grpc.aio.AioRpcError, address: str, method: str) -> QuorumlogError:
     failure = error_from_rpc(error)
     if error.code() is grpc.StatusCode.UNIMPLEMENTED and not failure.is_answer:
@@ -348,11 +400,6 @@ def _error_of(error: grpc.aio.AioRpcError, address: str, method: str) -> Quoruml
 
 def _log_no_tcp(address: str, error: Exception) -> None:
     _log.debug("stream_port_unreachable", address=address, error=error_text(error))
-
-
-def _is_cancelled() -> bool:
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
 
 
 def _serialize(message: Message) -> bytes:

@@ -166,7 +166,7 @@ class Renewer:
         if self.process is not None or threads < MANY_THREADS or not self._starts_left:
             return
         self._starts_left -= 1
-        servers = self._nodes.candidates() if self._store is None else self._store.to_json()
+        servers = self._nodes.seeds() if self._store is None else self._store.to_json()
         try:
             self.process = _Process.join(self, servers, *self._credentials)
         except OSError as error:

@@ -12,7 +12,14 @@ from typing import Final, Generic, NoReturn
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import Connection, Connector, MessageT, Stream
+from quorumlog.client.transport import (
+    Connection,
+    MessageT,
+    RelayingConnector,
+    Stream,
+    is_connected,
+    wait_open,
+)
 from quorumlog.errors import ConfigError, Unauthenticated, Unavailable
 from quorumlog.permissions.tokens import bearer, read_token
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -53,18 +60,25 @@ class TokenFile:
 class RenewingConnector:
     """A ``Connector`` around one whose calls take their token from ``file``."""
 
-    def __init__(self, inner: Connector, file: TokenFile) -> None:
+    def __init__(self, inner: RelayingConnector, file: TokenFile) -> None:
         self._inner = inner
         self._file = file
 
     def connect(self, address: str) -> Connection:
         return _Connection(self._inner.connect(address), self._file)
 
+    def connect_through(self, server: str, address: str) -> Connection:
+        return _Connection(self._inner.connect_through(server, address), self._file)
+
 
 class _Connection:
     def __init__(self, inner: Connection, file: TokenFile) -> None:
         self._inner = inner
         self._file = file
+
+    @property
+    def is_connected(self) -> bool:
+        return is_connected(self._inner)
 
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
@@ -101,6 +115,12 @@ class _Stream(Generic[MessageT]):
     @property
     def has_ended(self) -> bool:
         return self._inner.has_ended
+
+    async def wait_open(self) -> None:
+        try:
+            await wait_open(self._inner)
+        except Unauthenticated as error:
+            self._raise_for(error)
 
     async def send(self, request: Message) -> None:
         try:

@@ -9,7 +9,7 @@ connection failed: the node may have received the request.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
 
 from google.protobuf.message import Message
 
@@ -33,7 +33,8 @@ class Stream(Protocol[ResponseT_co]):
     """A streaming call. One task can send while another one receives.
 
     After the call has failed, both methods raise its error. A stream that can pass responses on
-    without waking a task also has a method for :func:`deliver_responses`.
+    without waking a task also has a method for :func:`deliver_responses`, and one that has to
+    connect first has one for :func:`wait_open`.
     """
 
     @property
@@ -64,6 +65,12 @@ async def deliver_responses(stream: Stream[MessageT], handler: Callable[[Message
             handler(response)
 
 
+async def wait_open(stream: Stream[Any]) -> None:
+    """Wait until a duplex stream has a connection to its node. Raises as ``send``."""
+    if hasattr(stream, "wait_open"):
+        await stream.wait_open()
+
+
 class Connection(Protocol):
     """A connection to one node. It connects at the first call, and again after a failure.
 
@@ -92,11 +99,25 @@ class Connection(Protocol):
         ...
 
 
+def is_connected(connection: Connection) -> bool:
+    """False: the next call makes a new connection, which another process may accept."""
+    return getattr(connection, "is_connected", True)
+
+
 class Connector(Protocol):
     """The factory of a client's connections."""
 
     def connect(self, address: str) -> Connection:
         """Return a connection to ``host:port``. This does not connect yet, so it cannot fail."""
+        ...
+
+
+@runtime_checkable
+class RelayingConnector(Connector, Protocol):
+    """A connector whose nodes relay calls to each other."""
+
+    def connect_through(self, server: str, address: str) -> Connection:
+        """Return a connection to ``server`` whose calls are for the node at ``address``."""
         ...
 
 

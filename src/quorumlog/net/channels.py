@@ -103,6 +103,15 @@ CLIENT_OPTIONS: Final[Options] = (
     ("grpc.enable_retries", 0),
 )
 
+RELAY_OPTIONS: Final[Options] = (
+    *CLIENT_OPTIONS,
+    # Otherwise gRPC would read megabytes ahead for each stream of a stalled client.
+    ("grpc.http2.bdp_probe", 0),
+)
+
+TARGET_KEY: Final = "quorumlog-node"
+"""Metadata with the address of the node that a call is for. Any other node relays the call."""
+
 
 def check_grpc() -> None:
     """Raise WrongContext in a process that was forked while gRPC was in use, where gRPC does not

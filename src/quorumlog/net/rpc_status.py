@@ -90,12 +90,15 @@ STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
 }
 """Status codes by class. The most specific class of an error counts."""
 
+NOT_RELAYED: Final = "the call was not relayed to"
+
 _NOT_CONNECTED: Final = (
+    NOT_RELAYED,
     "failed to connect to all addresses",
     "DNS resolution failed",
     "errors resolving",
 )
-"""How gRPC's message begins if it had no connection to send the request on."""
+"""How the message of gRPC or of a relay begins if it had no connection to send the request on."""
 
 TrailingMetadata = tuple[tuple[str, str | bytes], ...]
 

@@ -78,7 +78,7 @@ class NodeConfig:
     advertise: str = ""
     """HOST:PORT at which other nodes and clients reach this node's gRPC endpoint. Port 0: the port
     of ``listen``. Empty: the same as ``listen``. Required when ``listen`` is 0.0.0.0 or [::], or
-    when ports are mapped."""
+    when other nodes reach it at a mapped port."""
     join: tuple[str, ...] = ()
     """Gossip endpoints of any nodes of the cluster: HOST:PORT, dns+a://HOST:PORT (all addresses of
     the name) or dns+srv://_SERVICE._PROTOCOL.NAME."""

@@ -43,6 +43,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 import quorumlog
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
+from quorumlog.api.serving.grpc_relay import GrpcRelay
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.callers import Credentials
@@ -452,12 +453,16 @@ class Node(KeepsFormerNames):
             self._seed,
         )
         replication = self._peers.rpc_handler()
+        relay = GrpcRelay(
+            self.node_id, self._gate.metadata, self._access.tokens, outgoing(self._certificates)
+        )
         await self._server.start(
             self._broker,
             peer_port,
             self._calls,
             replication,
             streams,
+            relay,
             self._gate,
             config,
             self.name,

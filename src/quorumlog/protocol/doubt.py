@@ -59,6 +59,13 @@ def had_no_effect(error: BaseException) -> bool:
     )
 
 
+def not_sent(message: str) -> Unavailable:
+    """The error for an attempt whose request has not left the caller."""
+    error = Unavailable(message)
+    error.is_definite = True
+    return error
+
+
 def unconfirmed_refusal() -> OutcomeUnknown:
     """The error for a refusal that is not known to be true of the earlier attempts."""
     return OutcomeUnknown(

@@ -64,6 +64,12 @@ class Tasks:
                 self._tasks.pop(task, None)
 
 
+def is_being_cancelled() -> bool:
+    """Whether the current task was cancelled, and not only something that it has awaited."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
 def after_cancellation(
     task: "asyncio.Task[Any]", is_needed: Callable[[], bool], recover: Callable[[], None]
 ) -> None:

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient, PermissionDenied, QuotaExceeded
-from quorumlog.broker.access.callers import FORWARDED, ON_BEHALF
+from quorumlog.broker.access.callers import FORWARDED, ON_BEHALF, RELAYED_FOR
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.quotas.connections import LINGER_S, Connections, Peer
@@ -160,6 +160,7 @@ async def test_the_protocols_share_the_connections_of_a_principal(nodes, operato
         for claim in (
             (),
             ((FORWARDED, "1"),),
+            ((RELAYED_FOR, "x"),),
             ((ON_BEHALF, json.dumps([token, None, False, "x"])),),
         ):
             connector = GrpcConnector(None, lambda claim=claim: (*bearer(token), *claim))

@@ -107,6 +107,9 @@ class SimCall(_CallEnd):
     def add_done_callback(self, callback: Callable[[Any], None]) -> None:
         self._callbacks.append(callback)
 
+    async def wait_for_connection(self) -> None:
+        """The simulated channel is always connected."""
+
     async def initial_metadata(self) -> dict[str, str]:
         return self._metadata
 

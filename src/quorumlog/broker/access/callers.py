@@ -27,6 +27,10 @@ FORWARDED: Final = "quorumlog-forwarded"
 """Metadata of the other calls of a node. It keeps a forwarded call from counting as a connection
 of a client (:meth:`Caller.is_forwarded`). It proves nothing, because any sender can set it."""
 
+RELAYED_FOR: Final = "quorumlog-relayed-for"
+"""Metadata with the address of the client whose call a node relays, next to ``ON_BEHALF``. Unlike
+a forwarded call, it counts against all quotas as if that client had sent it directly."""
+
 _MAX_FORWARDED_CHARACTERS: Final = 512
 """A forwarded token is cut to this length. A longer one is invalid anyway, and gRPC limits the
 metadata."""
@@ -48,7 +52,7 @@ class Credentials(NamedTuple):
         token: not verified yet.
         subject: that of its verified certificate, or None without one.
         is_node: the caller has proved that it is a node, and so may do everything.
-        origin: the address of a caller of the HTTP port.
+        origin: the address of a caller of the HTTP port, or of a client whose call is relayed.
         password_name: that of the password which the caller has proved to a node, when it opened
             its connection. It keeps the principal after that password is replaced.
     """

@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses
+from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses, wait_open
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Partition, Wait
@@ -165,6 +165,8 @@ class ProduceLink:
 
     async def _send(self) -> None:
         try:
+            # A batch that was taken is in doubt if the stream fails.
+            await wait_open(self._stream)
             while self.broken is None:
                 while self._offers and not self._is_holding:
                     # Kept until the next one is built. If both copies of a large message were freed

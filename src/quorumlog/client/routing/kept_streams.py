@@ -10,8 +10,16 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE, Connection, MessageT, Stream
+from quorumlog.client.transport import (
+    LOG_SERVICE,
+    TABLES_SERVICE,
+    Connection,
+    MessageT,
+    Stream,
+    wait_open,
+)
 from quorumlog.errors import NodeTooOld, OutcomeUnknown, Unavailable
+from quorumlog.protocol.doubt import not_sent
 
 _OFFERED: Final = frozenset(
     LOG_SERVICE + name for name in ("AppendKeyed", "AppendKeyedGroup", "ReadKey")
@@ -51,9 +59,13 @@ class KeptStreams:
             if answer.has_stream:  # type: ignore[attr-defined]  # all of _OFFERED have the field
                 self._unary.discard(method)
             return answer
+        is_open = bool(idle)
         stream = idle.pop() if idle else self._connection.stream(STREAMS[method], response_type)
         try:
             async with asyncio.timeout(timeout_s):
+                if not is_open:
+                    await wait_open(stream)
+                    is_open = True
                 await stream.send(request)
                 response: MessageT | None = await stream.receive()
             if response is None:
@@ -63,6 +75,8 @@ class KeptStreams:
             if isinstance(error, Unavailable | TimeoutError | NodeTooOld):
                 self.close()  # the others are probably broken too
             if isinstance(error, TimeoutError):
+                if not is_open:
+                    raise not_sent("the node has not accepted a connection") from None
                 raise OutcomeUnknown("the node has not responded") from None
             if isinstance(error, NodeTooOld) and method in _OFFERED:
                 # The node has gone back to an older release. After `close`, this is a unary call.

@@ -14,7 +14,14 @@ from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
-from quorumlog.client.transport import AddressedConnector, Connection, Connector, MessageT
+from quorumlog.client.transport import (
+    AddressedConnector,
+    Connection,
+    Connector,
+    MessageT,
+    RelayingConnector,
+    is_connected,
+)
 from quorumlog.errors import (
     Closed,
     InvalidArgument,
@@ -158,6 +165,11 @@ class Nodes:
         preferred = [self._preferred] if self._preferred else []
         return sorted(dict.fromkeys([*preferred, *others, *self._servers]), key=self.is_silent)
 
+    def seeds(self) -> list[str]:
+        """Return the servers for a further client on this machine."""
+        needs_relay = any(getattr(each, "is_relayed", False) for each in self._connections.values())
+        return list(self._servers) if needs_relay else self.candidates()
+
     def is_silent(self, address: str) -> bool:
         return self.watch is not None and self.watch.is_silent(address)
 
@@ -175,9 +187,17 @@ class Nodes:
             raise Closed("this client is closed")
         connection = self._connections.get(address)
         if connection is None:
-            connection = self._connections[address] = self._connector.connect(address)
+            connection = self._connections[address] = self._connect(address)
             self._streams[address] = KeptStreams(connection)
         return connection
+
+    def _connect(self, address: str) -> Connection:
+        connector, cluster = self._connector, self._cluster
+        if cluster and address not in self._servers and isinstance(connector, RelayingConnector):
+            from quorumlog.client.routing.node_path import NodePath
+
+            return NodePath(address, self._servers, connector, cluster)
+        return connector.connect(address)
 
     async def choose_cluster(self, timeout_s: float) -> None:
         """Call this before an address is chosen. Raises WrongCluster if the user's servers belong
@@ -203,8 +223,7 @@ class Nodes:
         node than the last one, or on a new connection."""
         if self._cluster is None or not self._cluster.id:
             return
-        is_connected = getattr(self.connection(address), "is_connected", True)
-        if address != self._preferred or not is_connected:
+        if address != self._preferred or not is_connected(self.connection(address)):
             if address == self._preferred:
                 self._preferred = None
             await self._cluster.confirm(address, self._all_addresses(), timeout_s)

@@ -22,8 +22,11 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import not_sent
 from quorumlog.quoting import shell_word
 from quorumlog.runtime.logger import get_logger
+
+GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 
 SURVEY_TIMEOUT_S: Final = 2.0
 """The time limit of a survey to which no node responds."""
@@ -82,12 +85,12 @@ class OneCluster:
         """Ask the node at ``address`` for its cluster, before a call that any node serves. Raises
         as :meth:`check`, also if the node does not respond."""
         try:
-            metadata = await self._ask(address, timeout_s)
+            metadata = await ask_cluster(self._connection(address), timeout_s)
         except QuorumlogError as error:
             if error.is_answer:
                 return  # a node without a majority only tells its status
             if isinstance(error, OutcomeUnknown):
-                raise _not_sent(f"{address} does not respond: {error}") from error
+                raise not_sent(f"{address} does not respond: {error}") from error
             if isinstance(error, Unavailable):
                 error.is_definite = True
             raise
@@ -123,7 +126,7 @@ class OneCluster:
             f"cluster {self.id}"
         )
         if own or len(answers) < len(others):
-            raise _not_sent(self.stranger)
+            raise not_sent(self.stranger)
         if conflict := _conflict_of({address: metadata, **answers}):
             raise WrongCluster(conflict)
         # No node of the old cluster is left, so a new client would use this one too.
@@ -146,7 +149,7 @@ class OneCluster:
             nonlocal deadline_s
             listed: set[str] = set()
             try:
-                metadata = await self._ask(address, timeout_s)
+                metadata = await ask_cluster(self._connection(address), timeout_s)
             except QuorumlogError as error:
                 if not error.is_answer:
                     return
@@ -173,17 +176,18 @@ class OneCluster:
                 task.result()  # raises what is a bug
         return {address: answers[address] for address in addresses if address in answers}
 
-    async def _ask(self, address: str, timeout_s: float) -> pb.Metadata:
-        connection, method = self._connection(address), ADMIN_SERVICE + "GetMetadata"
-        try:
-            # No topic has the empty name. Without a name, the node would describe all topics.
-            request = pb.MetadataRequest(topics=[""])
-            return await connection.unary(method, request, pb.Metadata, timeout_s)
-        except Unauthenticated:
-            raise
-        except PermissionDenied:
-            # Before release 0.5, even that name needs a permission.
-            return await connection.unary(method, pb.MetadataRequest(), pb.Metadata, timeout_s)
+
+async def ask_cluster(connection: Connection, timeout_s: float) -> pb.Metadata:
+    """Return the metadata of a node, without topics if possible."""
+    try:
+        # No topic has the empty name. Without a name, the node would describe all topics.
+        request = pb.MetadataRequest(topics=[""])
+        return await connection.unary(GET_METADATA, request, pb.Metadata, timeout_s)
+    except Unauthenticated:
+        raise
+    except PermissionDenied:
+        # Before release 0.5, even that name needs a permission.
+        return await connection.unary(GET_METADATA, pb.MetadataRequest(), pb.Metadata, timeout_s)
 
 
 def _without_replaced(answers: Mapping[str, pb.Metadata]) -> dict[str, pb.Metadata]:
@@ -208,9 +212,3 @@ def _conflict_of(answers: Mapping[str, pb.Metadata]) -> str:
         f"the addresses of this client belong to different clusters ({clusters}): compare "
         f"{commands}, and stop the nodes of the wrong cluster, or remove their addresses"
     )
-
-
-def _not_sent(message: str) -> Unavailable:
-    error = Unavailable(message)
-    error.is_definite = True
-    return error

@@ -13,6 +13,7 @@ from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.service import PEER, PeerPort, PeerService
 from quorumlog.api.services import Services
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
+from quorumlog.api.serving.grpc_relay import GrpcRelay
 from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
@@ -69,6 +70,7 @@ class NodeServer:
         self.requests = RequestMetrics()
         self._health = HealthService()
         self._reported: Health | None = None
+        self._relay: GrpcRelay | None = None
 
     async def start(
         self,
@@ -77,6 +79,7 @@ class NodeServer:
         calls: GrpcPeerCalls,
         replication: grpc.GenericRpcHandler,
         listener: StreamListener,
+        relay: GrpcRelay,
         gate: Gate,
         config: NodeConfig,
         name: str,
@@ -87,8 +90,10 @@ class NodeServer:
 
         Args:
             peer_port, replication: handle the requests of other nodes, and their Raft messages.
+            relay: is closed with this server.
             problems: asks nodes for the problems that the status shows.
         """
+        self._relay = relay
         server = self._endpoint.server
         limits = Limits(max_record_bytes=config.max_record_bytes)
         release = quorumlog.__version__
@@ -100,7 +105,7 @@ class NodeServer:
             services.add(plain_pb2.DESCRIPTOR.services_by_name[service], self.gateway)
         services.add(PEER, PeerService(peer_port))
         services.add(HEALTH, self._health)
-        server.add_generic_rpc_handlers([GrpcHandlers(services, replication, listener)])
+        server.add_generic_rpc_handlers([GrpcHandlers(services, replication, listener, relay)])
         names = {path.split("/")[1] for path in services.methods}
         reflection.enable_server_reflection(sorted(names), server, ReflectedSymbols())
         await self.set_health(Health())
@@ -121,7 +126,11 @@ class NodeServer:
         """Set the status to NOT_SERVING, so that load balancers use other nodes, and give running
         calls ``grace_s`` to end."""
         self._health.shut_down()
-        await self._endpoint.stop(grace_s)
+        try:
+            await self._endpoint.stop(grace_s)
+        finally:
+            if self._relay is not None:
+                await self._relay.close()
 
 
 def load_certificates(config: NodeConfig) -> NodeCertificates | None:

@@ -1230,7 +1230,7 @@ class MetadataRequest(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Metadata(_message.Message):
-    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader", "restored", "feature_level")
+    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader", "restored", "feature_level", "responder")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
@@ -1239,6 +1239,7 @@ class Metadata(_message.Message):
     LEADER_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    RESPONDER_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     nodes: _containers.RepeatedCompositeFieldContainer[Node]
     topics: _containers.RepeatedCompositeFieldContainer[Topic]
@@ -1247,7 +1248,8 @@ class Metadata(_message.Message):
     leader: str
     restored: Restore
     feature_level: str
-    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ..., feature_level: _Optional[str] = ...) -> None: ...
+    responder: str
+    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ..., feature_level: _Optional[str] = ..., responder: _Optional[str] = ...) -> None: ...
 
 class Restore(_message.Message):
     __slots__ = ("cluster_id", "backup_ms", "restore_ms")

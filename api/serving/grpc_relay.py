@@ -1,0 +1,165 @@
+"""Relays calls to the node that their client names but cannot reach
+(docs/design/client.md#one-address).
+
+Messages pass undecoded, one at a time in each direction. The other node, the *target*, gets the
+client's credentials and address, and treats the call as one of that client. It does not get the
+header that names it, so no call is relayed twice.
+"""
+
+import asyncio
+from contextlib import ExitStack, suppress
+from typing import Any, Final
+
+import grpc
+
+from quorumlog.api.serving.grpc_caller import GrpcCaller
+from quorumlog.api.serving.methods import Method
+from quorumlog.api.serving.relay_budget import RelayBudget
+from quorumlog.broker.access.callers import RELAYED_FOR, NodeTokens
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import Overloaded
+from quorumlog.net.channels import RELAY_OPTIONS, NodeChannel, reader_of
+from quorumlog.net.rpc_status import NOT_RELAYED, TrailingMetadata, is_not_connected
+from quorumlog.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog.net.tls.certificates import Certificates
+from quorumlog.protocol.releases import release_of
+from quorumlog.protocol.wire_errors import clip
+from quorumlog.runtime.tasks import is_being_cancelled
+from quorumlog.types import NodeId
+
+_FIRST_RELEASE: Final = (0, 6)
+"""An older target would not apply the quotas of the client's reads and connections."""
+
+
+class RelayFailed(Exception):
+    """The end of a relayed call with a ``status``. The relay's own failures have no details, so
+    that the client takes them for a failed connection, and not for a response of the target."""
+
+    def __init__(
+        self,
+        message: str,
+        code: grpc.StatusCode = grpc.StatusCode.UNAVAILABLE,
+        trailers: TrailingMetadata = (),
+    ) -> None:
+        super().__init__(message)
+        self.status = code, message, trailers
+
+
+class GrpcRelay:
+    """The relay of one node. It has its own channel to each target, so that the records of clients
+    do not delay the messages of Raft."""
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        metadata: MetadataState,
+        tokens: NodeTokens,
+        certificates: Certificates | None,
+    ) -> None:
+        self._node_id = node_id
+        self._metadata = metadata
+        self._tokens = tokens
+        self._certificates = certificates
+        self._budget = RelayBudget()
+        self._channels: dict[str, NodeChannel] = {}
+        self._is_closed = False
+
+    def is_this_node(self, address: str) -> bool:
+        own = self._metadata.node(self._node_id)
+        return own is not None and own.address == address
+
+    async def serve(self, method: Method, target: str, caller: GrpcCaller) -> None:
+        """Relay the call of an admitted ``caller`` until its end. Raises RelayFailed."""
+        client, context = caller.address(), caller.context
+        credentials = caller.credentials(method.gate.node_tokens)._replace(origin=client)
+        options = {
+            "metadata": (*self._tokens.on_behalf_of(credentials), (RELAYED_FOR, client)),
+            "timeout": context.time_remaining(),
+        }
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(self._budget.call(client))
+                if method.is_duplex:
+                    call = self._channel(target).stream_stream(method.path)(**options)
+                else:
+                    request = await reader_of(context)()
+                    if request is None:
+                        raise _not_relayed(target, "the call has no request")
+                    stack.enter_context(self._budget.message(client, len(request)))
+                    # On the wire, a unary call is a stream with one response.
+                    call = self._channel(target).unary_stream(method.path)(request, **options)
+            except Overloaded as error:
+                raise _not_relayed(target, str(error)) from None
+            stack.callback(call.cancel)
+            try:
+                if method.is_duplex:
+                    await self._copy_both_ways(call, context, client)
+                else:
+                    await self._copy(call, context, client)
+            except grpc.aio.AioRpcError as error:
+                raise _failure_of(error, target) from None
+            except Overloaded as error:
+                raise RelayFailed(str(error)) from None
+            except asyncio.CancelledError:
+                # gRPC also raises this if the channel is closed during the call.
+                if is_being_cancelled():
+                    raise
+                raise RelayFailed(f"the relay to {target} was closed") from None
+
+    async def close(self) -> None:
+        self._is_closed = True
+        while self._channels:
+            await self._channels.popitem()[1].close()
+
+    def _channel(self, target: str) -> Any:
+        if self._is_closed:
+            raise _not_relayed(target, "this node is shutting down")
+        versions = [node.version for node in self._metadata.nodes() if node.address == target]
+        if not versions:
+            raise _not_relayed(target, "no member of this cluster has that address")
+        if max(map(release_of, versions)) < _FIRST_RELEASE:
+            raise _not_relayed(target, "that node needs release 0.6 or later")
+        if target not in self._channels:
+            self._channels[target] = NodeChannel(target, RELAY_OPTIONS, self._certificates)
+        return self._channels[target].current()
+
+    async def _copy_both_ways(self, call: Any, context: Any, client: str) -> None:
+        async def copy_requests() -> None:
+            # If the call has ended, the reader of its responses gets the status.
+            with suppress(grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
+                await self._copy(context, call, client)
+                await call.done_writing()
+
+        await call.wait_for_connection()
+        # The client waits for this header before its first request. It offers no stream port.
+        await context.send_initial_metadata(((METADATA_KEY, "none"),))
+        requests = asyncio.create_task(copy_requests())
+        responses = asyncio.create_task(self._copy(call, context, client))
+        try:
+            await asyncio.wait([requests, responses], return_when=asyncio.FIRST_COMPLETED)
+            if not responses.done():
+                requests.result()
+            await responses
+        finally:
+            requests.cancel()
+            responses.cancel()
+            await asyncio.gather(requests, responses, return_exceptions=True)
+
+    async def _copy(self, source: Any, sink: Any, client: str) -> None:
+        read = reader_of(source)
+        while (message := await read()) is not None:
+            with self._budget.message(client, len(message)):
+                await sink.write(message)
+            del message  # the next one may take long
+
+
+def _failure_of(error: grpc.aio.AioRpcError, target: str) -> RelayFailed:
+    message = error.details() or ""
+    trailers = tuple(error.trailing_metadata() or ())
+    if not trailers and is_not_connected(message):
+        return _not_relayed(target, message)
+    return RelayFailed(message, error.code(), trailers)
+
+
+def _not_relayed(target: str, cause: str) -> RelayFailed:
+    return RelayFailed(clip(f"{NOT_RELAYED} {target}: {cause}"))
