@@ -620,6 +620,32 @@ class Broker:
             topic, partition, key, version, reverse, max_records, min_offset, topic_id
         )
 
+    def peek_key(
+        self,
+        topic: str,
+        partition: int,
+        key: bytes,
+        version: int,
+        *,
+        reverse: bool,
+        max_records: int,
+        min_offset: int,
+        topic_id: TopicId,
+        seen_offsets: Sequence[int],
+    ) -> RecordPage:
+        """As :meth:`read_key`, from memory and in any thread. Only a node without a network does
+        this, because it needs no read barrier.
+
+        Raises:
+            WouldBlock: :meth:`read_key` has to answer, or to raise its error.
+            HistoryLost: one of ``seen_offsets`` is lost.
+        """
+        led = self._led.get((topic, partition, topic_id))
+        if led is None or not (led.replica.is_alone and led.replica.serving):
+            raise WouldBlock
+        led.check_not_lost(seen_offsets)
+        return self._keyed_records.peek(led, key, version, reverse, max_records, min_offset)
+
     async def list_keys(
         self,
         topic: str,

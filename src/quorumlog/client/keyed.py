@@ -35,7 +35,7 @@ from quorumlog.client.producing.encoding import encode_within_limit, has_event_t
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
-from quorumlog.client.transport import LOG_SERVICE, MessageT
+from quorumlog.client.transport import LOG_SERVICE, MessageT, PeekKey
 from quorumlog.errors import (
     ConditionFailed,
     DiskFull,
@@ -60,7 +60,7 @@ from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime.calling_thread import enter_loop
+from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
@@ -142,7 +142,14 @@ class SeenOffsets:
 class KeyedCalls:
     """The appends, reads and listings by key of one client."""
 
-    def __init__(self, leader_calls: LeaderCalls, routes: Routes, request_timeout_s: float) -> None:
+    def __init__(
+        self,
+        leader_calls: LeaderCalls,
+        routes: Routes,
+        request_timeout_s: float,
+        peek_key: PeekKey | None,
+    ) -> None:
+        self._peek_key = peek_key
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
@@ -334,6 +341,10 @@ class KeyedCalls:
         )
         if self._seen is not None:
             request.seen_offsets.extend(self._seen.highest())
+        if self._peek_key and self._partition is not None and topic_id and not is_in_loop():
+            request.partition, request.topic_id = self._partition, parse_topic_id(topic_id)
+            if (peeked := self._peek_key(request)) is not None:
+                return self._page(request, *peeked)
         call = partial(self._call, "ReadKey", request, pb.ReadKeyResponse)
         try:
             response = await self._at_keys(topic, {key}, topic_id, call)

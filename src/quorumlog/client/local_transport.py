@@ -14,18 +14,21 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from itertools import count
-from typing import Final, Generic, Protocol
+from typing import TYPE_CHECKING, Final, Generic, Protocol
 from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import AddressedConnector, MessageT, Stream
+from quorumlog.client.transport import AddressedConnector, MessageT, Peeked, PeekKey, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
+
+if TYPE_CHECKING:
+    from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
 """New calls are refused beyond this, so that a node that hangs cannot fill the client's memory."""
@@ -50,6 +53,7 @@ class ClientLink(Link):
         is_leaving: the client is closing, and waits for the node to end the connection.
         has_sent: set by each frame. ``directory/connector.py`` then starts the timer that resumes
             the node's process if that is suspended.
+        peek_key: set by a node in this process, for ``LocalConnector.peek_key``.
     """
 
     def __init__(self) -> None:
@@ -58,6 +62,7 @@ class ClientLink(Link):
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the store"
         self.is_leaving = False
+        self.peek_key: PeekKey | None = None
         self.has_sent = asyncio.Event()
         self._unsent: dict[int, bytes] = {}
         """The frames that wait for the connection, by call. A call that is cancelled before then
@@ -199,6 +204,10 @@ class LocalConnector(AddressedConnector):
         if isinstance(outcome, QuorumlogError):
             raise outcome
         return response_type.FromString(outcome)
+
+    def peek_key(self, request: "ReadKeyRequest") -> Peeked | None:
+        link = self._link
+        return None if link is None or link.peek_key is None else link.peek_key(request)
 
     async def _call_on_link(
         self, call: int, payload: bytes, timeout_s: float

@@ -99,7 +99,9 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     def _keyed_calls(self) -> "KeyedCalls":
         from quorumlog.client.keyed import KeyedCalls
 
-        return KeyedCalls(self._leader_calls, self._routes, self._request_timeout_s)
+        return KeyedCalls(
+            self._leader_calls, self._routes, self._request_timeout_s, self._nodes.peek_key
+        )
 
     @part
     def _conditional(self) -> "ConditionalAppends":

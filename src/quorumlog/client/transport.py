@@ -8,18 +8,24 @@ All errors are those of ``quorumlog.errors``. ``Unavailable`` itself, not a subc
 connection failed: the node may have received the request.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, runtime_checkable
 
 from google.protobuf.message import Message
 
 if TYPE_CHECKING:
     from quorumlog.client.known_store import KnownStore
+    from quorumlog.log.key_index.reading import EncodedRecord
+    from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
     from quorumlog.runtime.loop_thread import LoopThread
     from quorumlog.runtime.system import PathArgument
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
+
+Peeked = tuple[Sequence["EncodedRecord"], bool]
+"""The records of a ``ReadKeyResponse``, and its ``has_more``."""
+PeekKey = Callable[["ReadKeyRequest"], Peeked | None]
 
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
 TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
@@ -147,6 +153,11 @@ class AddressedConnector:
     """What the client has seen in its directory. None: it has no directory."""
     back_up: "BackUp | None" = None
     """Implements ``client.backup``. That needs the code of a node, which no client imports."""
+
+    def peek_key(self, request: "ReadKeyRequest") -> Peeked | None:
+        """Answer ``request`` in the calling thread, from the memory of a node in this process.
+        None: it has to be sent."""
+        return None
 
     def release(self) -> None:
         """The client is closing, whether it has connected or not. Any thread may call this."""

@@ -12,6 +12,7 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, Closed, InvalidArgument, Unavailable, WrongExpectedVersion
+from quorumlog.client.local_transport import LocalConnector
 from quorumlog.errors import UnusableDirectory
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.files.unchanged import UnchangedDirectory
@@ -26,7 +27,9 @@ from support.waiting import wait_for
 
 
 @pytest.fixture(params=["memory:", "memory:handed", "file:{}?exclusive=1"])
-def client(request, tmp_path):
+def client(request, tmp_path, monkeypatch):
+    """Its loads are handed over, as those of streams that are not in memory."""
+    monkeypatch.setattr(LocalConnector, "peek_key", lambda *_: None)
     with quorumlog.connect(request.param.format(tmp_path / "data")) as client:
         yield client
 

@@ -19,6 +19,7 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple, TypeVar
@@ -275,8 +276,8 @@ class PartitionKeyIndex:
         # If the last read of this key began at the same place, only newer records are read.
         name = (self._owner_of_pages, key)
         start = (version, min_offset)
-        page = self._pages.get(name)
-        if page is not None and page.start == start and len(page.records) < limit:
+        page = self._known_page(key, start, limit)
+        if page is not None:
             _, _, _, last_version = page.records[-1]
             rest = limit - len(page.records)
             newer, has_more = await self._read(key, last_version + 1, rest, False, min_offset)
@@ -286,6 +287,48 @@ class PartitionKeyIndex:
         page = KnownPage.empty(key, start, self._deleted())
         records, has_more = await self._read(key, version, limit, False, min_offset)
         return self._extend(name, page, records, has_more), has_more
+
+    def peek(
+        self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
+    ) -> tuple[list[EncodedRecord], bool]:
+        """As :meth:`read` at the leader, for any thread. It takes no lock and changes nothing, so
+        the node never depends on that thread.
+
+        Raises:
+            WouldBlock: memory does not have the answer, or records were deleted meanwhile.
+        """
+        replica = self.replica
+        # In this order: a deletion that has begun by now is then among the applied batches.
+        deleted = self._deleted()
+        committed = range(min_offset, replica.high_watermark.value)
+        applied_index = replica.applied_index
+        if self._is_closing or self._damage is not None or not self.lookups.is_current:
+            raise WouldBlock
+        older: list[EncodedRecord] = []
+        known = None if reverse else self._known_page(key, (version, min_offset), limit)
+        if known is not None and known.deleted == deleted:
+            older = known.records
+            _, _, _, last_version = older[-1]
+            version, limit = last_version + 1, limit - len(older)
+        entries = self._appends.peek(key, version, limit, committed, applied_index, reverse=reverse)
+        page = PageReader(entries)
+        while not page.read_some(replica.log.peek_batches_at):
+            pass
+        if len(page.records) < len(entries) or deleted != self._deleted() or not replica.serving:
+            raise WouldBlock
+        return older + page.records, len(entries) == limit
+
+    def follow_log(self) -> None:
+        """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by
+        key does this work, and gets its error."""
+        with suppress(WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
+            self.lookups.at_once(self._appends.follow)
+
+    def _known_page(self, key: bytes, start: tuple[int, int], limit: int) -> KnownPage | None:
+        """The page with which a read begins, unless records were deleted since."""
+        page = self._pages.get((self._owner_of_pages, key))
+        fits = page is not None and page.start == start and len(page.records) < limit
+        return page if fits else None
 
     def _deleted(self) -> tuple[int, int]:
         """A value that changes whenever records are deleted."""

@@ -48,6 +48,11 @@ class KeyLookups:
         self._returned.set()
         self._waiting = 0
 
+    @property
+    def is_current(self) -> bool:
+        """Whether ``appends`` has followed this term, and is not lent. Any thread may ask."""
+        return self._term == self._replica.core.term and self._returned.is_set()
+
     def at_once(self, call: Callable[[], T], records: int = 0) -> T:
         """Return the result of ``call``, or raise WouldBlock."""
         if not self._returned.is_set():

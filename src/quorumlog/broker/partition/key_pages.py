@@ -56,7 +56,8 @@ class KnownPage:
 
 
 class KeyPages:
-    """The cache of the known pages of all partitions of a node. Called in the event loop."""
+    """The cache of the known pages of all partitions of a node. Called in the event loop, but
+    any thread may ``get`` a page, which never changes."""
 
     def __init__(self) -> None:
         self.size_bytes = 0

@@ -41,6 +41,7 @@ from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.quoting import command_line
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
@@ -125,6 +126,8 @@ class KeyedRecordHandler:
                 raise
             _check_remembered(led, admission)
             ack = await self.append_records(led, prepared.draft, fencing_token, checkpoint)
+            if led.replica.is_alone:
+                index.follow_log()
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def append_together(
@@ -175,7 +178,7 @@ class KeyedRecordHandler:
         topic_id: TopicId,
     ) -> RecordPage:
         """Read one page of the records of ``key``, for :meth:`Broker.read_key`."""
-        limit = min(max_records or _MAX_RECORDS, _MAX_RECORDS)
+        limit = _page_limit(max_records)
         while True:
             led = self.lead(topic, partition, topic_id)
             index = self._index_of(led, topic)
@@ -188,6 +191,22 @@ class KeyedRecordHandler:
                 # The records were deleted in the meantime, unless a repair has left a hole.
                 min_offset = max(min_offset, error.start)
                 continue
+
+    def peek(
+        self,
+        led: LedPartition,
+        key: bytes,
+        version: int,
+        reverse: bool,
+        max_records: int,
+        min_offset: int,
+    ) -> RecordPage:
+        """As :meth:`read`, for :meth:`Broker.peek_key`."""
+        index = self.indexes.get(led.group)
+        if index is None or index.replica is not led.replica or led.machine.transactions.is_used:
+            raise WouldBlock
+        limit = _page_limit(max_records)
+        return RecordPage(*index.peek(key, version, limit, reverse=reverse, min_offset=min_offset))
 
     async def keys(
         self,
@@ -289,6 +308,10 @@ class KeyedRecordHandler:
                 await outcome
             except OutcomeUnknown as error:
                 raise NotLeader("the leader changed before the append") from error
+
+
+def _page_limit(max_records: int) -> int:
+    return min(max_records or _MAX_RECORDS, _MAX_RECORDS)
 
 
 async def _is_erased(led: LedPartition, index: PartitionKeyIndex, offset: int) -> bool:

@@ -11,6 +11,7 @@ copy that was made earlier has a lower count there.
 
 import os
 from contextlib import suppress
+from typing import Final
 
 from quorumlog.client.known_store import inode_of, store_id_in, what_happened
 from quorumlog.errors import DirectoryChanged
@@ -18,11 +19,14 @@ from quorumlog.ports import Disk
 from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
 from quorumlog.runtime import unpatched
+from quorumlog.signal_handlers import reraise_interruption
+
+_RUNS_FLAGS: Final = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)  # `memory:` imports this on Windows
 
 
 class DirectoryWatch:
     """The check that the directory ``path`` is still that of the node which has its lock. Use it
-    only in the event loop of that node.
+    only in the event loop of that node, except for :meth:`is_in_place`.
 
     After a move or a deletion, the path leads to a ``node.lock`` with another inode, or to none.
     After a copy over the files, the slot of this run has another content than the node has written.
@@ -55,6 +59,27 @@ class DirectoryWatch:
         if not self.is_lost:
             self.is_lost = not (self._has_its_lock() and self._has_its_run(may_write))
         return what_happened(self._path, self._store_id) if self.is_lost else None
+
+    def is_in_place(self) -> bool:
+        """Whether the data is certainly in its place. Any thread may ask, because this changes
+        nothing. After False, :meth:`refusal` decides: the node may just have counted a request."""
+        run = self.run
+        if self.is_lost or run is None:
+            return False
+        close = unpatched.original(os, "close")
+        descriptors: list[int] = []
+        try:
+            if inode_of(os.stat(self._lock_path)) != self._lock:
+                return False
+            # One call opens and stores it, so a signal handler's exception cannot leak it.
+            descriptors.extend(map(os.open, [self._runs_path], [_RUNS_FLAGS]))
+            return os.pread(descriptors[0], SLOT_BYTES, run.byte_position) == run.encode()
+        except OSError as error:
+            reraise_interruption(error)
+            return False
+        finally:
+            if descriptors:
+                close(descriptors[0])
 
     def _begin_run(self) -> None:
         run = next_run(read_runs(self._path) or [])
@@ -103,4 +128,4 @@ class DirectoryWatch:
     def _open_runs(self) -> int:
         """Open the file of runs. It is opened by its path each time, because a program such as
         rsync replaces the file."""
-        return os.open(self._runs_path, os.O_RDWR | os.O_NOFOLLOW)
+        return os.open(self._runs_path, _RUNS_FLAGS)

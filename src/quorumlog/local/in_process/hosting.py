@@ -22,14 +22,19 @@ from typing import Any
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
+from quorumlog.client.transport import Peeked
 from quorumlog.errors import QuorumlogError
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.net.local_calls import FrameDecoder, Link
+from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.signal_handlers import reraise_interruption
+from quorumlog.types import MAX_VERSION
 
 _log = get_logger(__name__)
 
@@ -147,6 +152,7 @@ class InProcessNode:
                 # The watch knows the node's run: the record of this start, with a count of the
                 # requests that may change data. An older copy of the files lacks that state.
                 store.own_run = opened.watch
+            link.peek_key = session.peek_key
             _connect(session, link, client_loop)
             await session.ended.wait()
         finally:
@@ -237,6 +243,30 @@ class _CheckedSession(Session):
             super().send(kind, call, payload)
         else:
             self._give_up(self._opened)
+
+    def peek_key(self, request: ReadKeyRequest) -> Peeked | None:
+        """Implement ``AddressedConnector.peek_key`` for a node that has the lock of a directory.
+        This runs in the program's thread (docs/design/embedded.md). Raises HistoryLost."""
+        node = self._opened.node
+        has_rules = not node.services.gate.is_open or node.services.tenants.rates.are_set
+        if self.watch is None or has_rules or self.ended.is_set():
+            return None
+        first = MAX_VERSION if request.reverse else 0
+        try:
+            page = node.core.broker.peek_key(
+                request.topic,
+                request.partition,
+                request.key,
+                request.version if request.HasField("version") else first,
+                reverse=request.reverse,
+                max_records=request.max_records,
+                min_offset=request.min_offset,
+                topic_id=TopicId(request.topic_id),
+                seen_offsets=request.seen_offsets,
+            )
+        except WouldBlock:
+            return None
+        return (page.records, page.has_more) if self.watch.is_in_place() else None
 
 
 def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEventLoop) -> None:
