@@ -10,7 +10,9 @@ Its lists omit missing fields, so they match the records only if all have the sa
 Kafka's bodies are decoded without protobuf (``kafka/columns.py``).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import repeat
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
@@ -22,7 +24,8 @@ from quorumlog.log.format.batch import CODEC_KAFKA, HEAD_CODEC_AT, SPARSE, Batch
 from quorumlog.log.format.compression import MAX_DECODED_BYTES
 from quorumlog.log.format.page import Joined, Page, check_count, wanted_among
 from quorumlog.log.format.records import parse_plain, plain_body, time_of
-from quorumlog.types import NO_HEADERS, Buffer
+from quorumlog.types import NO_HEADERS, Buffer, with_event_time
+from quorumlog.types import Record as DecodedRecord
 
 if TYPE_CHECKING:
     from quorumlog.log.format.kafka.columns import KafkaColumns
@@ -80,6 +83,15 @@ class RecordColumns:
             first = page.number_at(start)
             batch, end = page.batch(first), page.offset_of(first + 1)
         return RecordColumns.of_batch(batch.header, batch.body, start, end)
+
+    def records(self) -> Iterator[DecodedRecord]:
+        """As ``decode_records`` returns them."""
+        values, keys, headers, times = self.fields()
+        if any(headers):
+            headers = [MappingProxyType(each) if each else NO_HEADERS for each in headers]
+        fields = zip(self.offsets, values, keys, headers, self.timestamps_ms, strict=True)
+        records = map(tuple.__new__, repeat(DecodedRecord), fields)
+        return map(with_event_time, records, times) if times else records
 
     def values(self) -> Sequence[bytes | None]:
         """The values alone. For them, parsing the body again saves nothing."""

@@ -599,9 +599,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     ) -> AsyncIterator[Record]:
         lists = lists_backward(self._log._source, start, end, wanted)
         while (batches := await self._run_read(partial(next, lists, None))) is not None:
-            for batch in reversed(batches):
-                for record in newest_first(batch, start, end):
-                    yield record
+            for record in newest_first(batches, start, end):
+                yield record
 
     def _reader(self, chunks: "Chunks", start: int) -> "AsyncRecordReader":
         from quorumlog.embedded.aio_record_reader import AsyncRecordReader

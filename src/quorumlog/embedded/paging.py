@@ -8,14 +8,12 @@ the byte position of the damage, and hides the records that are not committed.
 
 from collections.abc import Generator, Iterator
 from contextlib import suppress
-from itertools import repeat
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import HEAD_FLAGS_AT, TRANSACTIONAL, without_holes
 from quorumlog.log.reading.reader import Fetched
-from quorumlog.types import NO_HEADERS, Index, Record, with_event_time
+from quorumlog.types import Index, Record
 
 if TYPE_CHECKING:
     from quorumlog.log.format.page import Page
@@ -95,10 +93,5 @@ def records_of(page: "Page") -> Iterator[Iterator[Record]]:
     offset = page.start
     while offset < page.next_offset:
         columns = RecordColumns.of_page(page, offset)
-        values, keys, headers, times = columns.fields()
-        if any(headers):
-            headers = [MappingProxyType(each) if each else NO_HEADERS for each in headers]
-        fields = zip(columns.offsets, values, keys, headers, columns.timestamps_ms, strict=True)
-        records = map(tuple.__new__, repeat(Record), fields)
-        yield map(with_event_time, records, times) if times else records
+        yield columns.records()
         offset = columns.end

@@ -21,6 +21,7 @@ from quorumlog.embedded.paging import MIN_PAGED_RECORDS, Paged, PageSource, page
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.batch_groups import decode_group, groups_of
 from quorumlog.log.format.records import decode_records
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument, whole
@@ -251,8 +252,7 @@ def backward(
         Corrupt, StorageError, LogFenced, Closed
     """
     for batches in lists_backward(source, start, end, wanted):
-        for batch in reversed(batches):
-            yield from newest_first(batch, start, end)
+        yield from newest_first(batches, start, end)
 
 
 def lists_backward(
@@ -296,9 +296,8 @@ def _batches_before(source: Source, index: int, max_bytes: int) -> list[Batch]:
         return []
 
 
-def newest_first(batch: Batch, start: int, end: int) -> list[Record]:
-    """The records of ``batch`` in ``[start, end)``, newest first."""
-    header = batch.header
-    if header.kind is not Kind.RECORDS or not start < header.next_offset:
-        return []
-    return list(until(decode_records(batch.header, batch.body, start), end))[::-1]
+def newest_first(batches: list[Batch], start: int, end: int) -> Iterator[Record]:
+    """The records of ``batches`` in ``[start, end)``, newest first."""
+    for group in reversed(groups_of(batches)):
+        if start < group[-1].header.next_offset:
+            yield from reversed(list(until(decode_group(group, start), end)))

@@ -14,6 +14,7 @@ import asyncio
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, RevisionCompacted
@@ -29,6 +30,8 @@ _DECODED_BYTES: Final = 8 * CHUNK_BYTES
 _HISTORY_EVENTS: Final = 100
 _HISTORY_BYTES: Final = 1024 * 1024
 """A page of a history ends after it has read this much of the log."""
+
+_OFFSET: Final = attrgetter("row.offset")
 
 
 class _Read(NamedTuple):
@@ -88,8 +91,8 @@ class Events:
         await defer_if_long(Work.READ)
         batches, end = await self._log.read(offset, CHUNK_BYTES, Work.READ)
         async with self._decoding:
-            rows = [stored for batch in batches for stored in await self._rows_of(batch)]
-        del rows[: bisect_left(rows, offset, key=lambda stored: stored.row.offset)]
+            rows = await self._rows_of(batches)
+        del rows[: bisect_left(rows, offset, key=_OFFSET)]
         # Each offset has a row, unless compaction has removed it. The watch would miss that change.
         if len(rows) != end - offset:
             raise RevisionCompacted(revision, max(self._log.compacted_to, end) + 1)
@@ -97,16 +100,24 @@ class Events:
         wanted = (stored for stored in rows if stored.row.revision >= revision)
         return [stored for stored in wanted if not stored.key.startswith(OWN)], end
 
-    async def _rows_of(self, batch: Batch) -> list[StoredRow]:
-        key = batch.header.base_offset, batch.header.body_crc  # compaction changes the body
-        if key not in self._decoded:
-            while self._decoded_bytes > _DECODED_BYTES:
-                _, oldest = self._decoded.popitem(last=False)
-                self._decoded_bytes -= oldest.size_bytes
-            rows = await decode_in_steps(batch, 0, Work.READ)
-            self._decoded[key] = _Decoded(rows, batch.size_bytes)
+    async def _rows_of(self, batches: Sequence[Batch]) -> list[StoredRow]:
+        """The rows of ``batches``. Those that no other watch has decoded are decoded together."""
+        # Compaction changes the body.
+        by_key = {(batch.header.base_offset, batch.header.body_crc): batch for batch in batches}
+        new = {key: batch for key, batch in by_key.items() if key not in self._decoded}
+        new_rows = await decode_in_steps(list(new.values()), 0, Work.READ)
+        begin = 0
+        for key, batch in new.items():
+            end = bisect_left(new_rows, batch.header.next_offset, begin, key=_OFFSET)
+            self._decoded[key] = _Decoded(new_rows[begin:end], batch.size_bytes)
             self._decoded_bytes += batch.size_bytes
-        return self._decoded[key].rows
+            begin = end
+        rows = [stored for key in by_key for stored in self._decoded[key].rows]
+        # The newest batch stays, however large it is.
+        while self._decoded_bytes > _DECODED_BYTES and len(self._decoded) > 1:
+            _, oldest = self._decoded.popitem(last=False)
+            self._decoded_bytes -= oldest.size_bytes
+        return rows
 
     async def history(self, key: bytes, cursor: int) -> pb.HistoryResponse:
         """Some committed changes of ``key``, back from the one at offset ``cursor - 1``.
@@ -124,8 +135,7 @@ class Events:
                 read_bytes += sum(batch.size_bytes for batch in batches)
                 rows = {
                     stored.row.offset: stored
-                    for batch in batches
-                    for stored in await decode_in_steps(batch, 0, Work.READ)
+                    for stored in await decode_in_steps(batches, 0, Work.READ)
                 }
             change = rows.get(cursor - 1)
             if change is None or change.key != key:

@@ -160,7 +160,7 @@ class TableReplica:
             self._clear()
             return
         for batch in batches:
-            rows = await decode_in_steps(batch, state.end, Work.CATCH_UP)
+            rows = await decode_in_steps([batch], state.end, Work.CATCH_UP)
             for key, row, _, request_id, _, _, _ in rows:
                 if row.offset > state.end:
                     self._pass_gap(row.offset)

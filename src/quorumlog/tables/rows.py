@@ -18,14 +18,15 @@ key                    value
 Numbers are decimal. Each record has the header ``quorumlog-table`` with a ``stored.Header``.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeGuard
 
 from google.protobuf.message import DecodeError
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.format.batch import Batch, Kind
-from quorumlog.log.format.records import decode_records, encode_record
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.batch_groups import decode_group, groups_of
+from quorumlog.log.format.records import encode_record
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables._pb import stored_pb2 as stored
@@ -127,11 +128,12 @@ def _is_key(key: bytes | None) -> TypeGuard[bytes]:
 
 def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
     """The rows of ``batch`` from the offset ``start`` on. Raises ProtocolError and InvalidBatch."""
-    if batch.header.kind is not Kind.RECORDS:
-        return
-    for offset, value, key, headers, timestamp_ms in decode_records(
-        batch.header, batch.body, start
-    ):
+    return _rows_in([batch], start)
+
+
+def _rows_in(batches: Sequence[Batch], start: int) -> Iterator[StoredRow]:
+    records = (record for group in groups_of(batches) for record in decode_group(group, start))
+    for offset, value, key, headers, timestamp_ms in records:
         try:
             header = stored.Header.FromString(headers[HEADER])
         except (KeyError, DecodeError):
@@ -154,10 +156,10 @@ def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
         )
 
 
-async def decode_in_steps(batch: Batch, start: int, work: Work) -> list[StoredRow]:
+async def decode_in_steps(batches: Sequence[Batch], start: int, work: Work) -> list[StoredRow]:
     """As :func:`decode_rows`, for an event loop. A batch can have thousands of rows."""
     rows: list[StoredRow] = []
-    for row in decode_rows(batch, start):
+    for row in _rows_in(batches, start):
         if len(rows) % _ROWS_PER_STEP == 0:
             await defer_if_long(work)
         rows.append(row)

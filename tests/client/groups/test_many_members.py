@@ -34,9 +34,9 @@ def test_the_members_find_each_position_once_and_share_the_decoding_of_each_batc
 ):
     decoded, decode_in_steps = Counter(), events.decode_in_steps
 
-    def counted(batch, start, work):
-        decoded[batch.header.base_offset] += 1
-        return decode_in_steps(batch, start, work)
+    def counted(batches, start, work):
+        decoded.update(batch.header.base_offset for batch in batches)
+        return decode_in_steps(batches, start, work)
 
     @on_nodes(1)
     async def test(cluster, client):

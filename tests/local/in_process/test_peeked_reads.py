@@ -137,7 +137,7 @@ def append_two(client, store, stream):
 
 
 def expire_first(client, store, stream):
-    client.delete_before("e", 0, store.load(stream).events[1].position)
+    client.delete_before("e", 0, store.load(stream).events[1].position, force=True)
 
 
 @pytest.mark.parametrize("step", [17, pytest.param(1, marks=pytest.mark.slow)])
