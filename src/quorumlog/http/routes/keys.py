@@ -4,6 +4,7 @@ In such a topic, the records of each key are numbered: their *versions*. These r
 read the records of one key, and append a record if the key is at an expected version.
 """
 
+from itertools import starmap
 from operator import itemgetter
 from typing import Final
 
@@ -43,6 +44,7 @@ from quorumlog.http.schemas import (
     nullable,
     object_of,
 )
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
@@ -151,7 +153,7 @@ async def read_key(call: Call) -> object:
     )
     page = Page(call[LIMIT])
     partition = partition_of_key(key, layout.partitions)
-    for versioned in records:
+    for versioned in starmap(decoded, records):
         if page.is_full:
             next_version = versioned.version
             break
