@@ -339,11 +339,12 @@ class PageReader:
         places: list[_Place] = []
         deltas: Sequence[int] | None = None
         begin = end = timestamp_ms = first = total = size_bytes = 0
+        max_bytes = min(_STEP_BYTES, _MAX_PARSED_BYTES - self._parsed_bytes)
         for version, offset, _ in self._entries[self.count :]:
             # The last batch has the offsets `[begin, end)`, and the records `[first, total)`.
             if not begin <= offset < end:
                 batch = batches.get(offset)
-                if batch is None or size_bytes >= _STEP_BYTES or len(bodies) == _STEP_BATCHES:
+                if batch is None or size_bytes >= max_bytes or len(bodies) == _STEP_BATCHES:
                     break
                 header = batch.header
                 begin, timestamp_ms = header.base_offset, header.timestamp_ms
