@@ -19,7 +19,6 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple, TypeVar
@@ -29,7 +28,14 @@ from quorumlog.broker.partition.key_pages import KeyPages, KnownPage
 from quorumlog.broker.partition.key_reads import read_from_log
 from quorumlog.broker.partition.uploaded import UploadedRecords
 from quorumlog.broker.tiering.reader import BucketReader
-from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError, StorageError, Unavailable
+from quorumlog.errors import (
+    InvariantViolation,
+    NotLeader,
+    OffsetOutOfRange,
+    QuorumlogError,
+    StorageError,
+    Unavailable,
+)
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
@@ -321,8 +327,12 @@ class PartitionKeyIndex:
     def follow_log(self) -> None:
         """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by
         key does this work, and gets its error."""
-        with suppress(WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
+        try:
             self.lookups.at_once(self._appends.follow)
+        except InvariantViolation:
+            raise
+        except (WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
+            pass
 
     def _known_page(self, key: bytes, start: tuple[int, int], limit: int) -> KnownPage | None:
         """The page with which a read begins, unless records were deleted since."""
