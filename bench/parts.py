@@ -23,6 +23,7 @@ from bench.peers import measure_peers
 from bench.plain import measure_plain
 from bench.report import Report, publish, render
 from bench.soak import measure_soak
+from bench.stream_loads import measure_stream_loads
 from bench.tenants import measure_tenants
 from bench.workers import measure_workers
 
@@ -59,6 +60,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "mixed": measure_mixed,
     "capacity": measure_capacity,
     "eventstore": measure_eventstore,
+    "streams": measure_stream_loads,
     "coordination": _table_of(measure_coordination),
     "partitions": measure_partitions,
     "workers": _table_of(measure_workers),

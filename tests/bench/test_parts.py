@@ -24,6 +24,7 @@ from support.benchmark_pages import copy_pages, section_of
     [
         ("capacity", 4),
         ("eventstore", 4),
+        ("streams", 5),
         ("coordination", 4),
         ("partitions", 5),
         ("workers", 1),
