@@ -1,6 +1,7 @@
 """Appending to streams and reading them."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -261,6 +262,24 @@ def test_an_event_needs_neither_a_type_nor_a_codec(name: str) -> None:
         log.append_keyed([quorumlog.RecordData(b'{"amount": 7}', b"a", headers)])
         for events in (store.load("a"), store.read("a"), store.read_all()):
             assert [(each.type, each.data) for each in events] == [(name, {"amount": 7})]
+
+
+def test_a_store_with_registered_classes_skips_records_without_a_type() -> None:
+    types = quorumlog.eventstore.EventTypes()
+
+    @types.event("paid")
+    @dataclass
+    class Paid:
+        amount: int
+
+    with quorumlog.open(None, key_index=True) as log:
+        store = quorumlog.EventStore(log, types=types)
+        log.append_keyed([quorumlog.RecordData(b"{}", b"a", {"quorumlog-id": bytes(16)})])
+        store.append("a", Paid(7))
+        for events in (store.load("a"), store.read("a"), store.read_all()):
+            assert data_of(events) == [Paid(7)]
+        totals = store.aggregates(int, lambda total, event: total + event.data.amount)
+        assert totals.load("a").state == 7
 
 
 def test_records_of_other_programs_are_no_events() -> None:

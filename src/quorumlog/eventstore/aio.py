@@ -400,7 +400,7 @@ class AsyncEventStore:
                 start -= 1  # the last event before that offset
             if start < 0:
                 return
-        is_wanted = is_event_within(wanted)
+        is_wanted = is_event_within(wanted, self._types)
         page: list[VersionedRecord] = []
         async for record in self._log.read_key(key, start, reverse=reverse):
             if is_wanted(record):

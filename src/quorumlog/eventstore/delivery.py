@@ -32,7 +32,7 @@ class DeliveredEvent(Event[Any]):
     __slots__ = ("_plain", "_subjects", "_types")
 
     def __init__(self, types: EventTypes, subjects: Subjects, record: VersionedRecord) -> None:
-        if not (is_of_a_store(record) or is_event(record)):
+        if not (is_of_a_store(record) or is_event(record, types)):
             raise NotAnEvent
         self._record = record
         self._types = types

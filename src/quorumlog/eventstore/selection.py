@@ -73,7 +73,7 @@ class EventFilter:
             if record.key is not None
             and record.key.startswith(prefix)
             and RECORD_ID in record.headers
-            and (TYPE in record.headers or is_untyped_event(record))
+            and (TYPE in record.headers or is_untyped_event(record, self._types))
             and (names is None or record.headers.get(TYPE) in names)
         ]
 
@@ -161,7 +161,7 @@ class StreamFilter(EventFilter):
         super().__init__(types, None, "")
 
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
-        return list(filter(is_event, records))
+        return [record for record in records if is_event(record, self._types)]
 
 
 class _Kind:

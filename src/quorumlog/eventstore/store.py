@@ -117,7 +117,7 @@ class EventStore:
     def _read(
         self, records: Iterator[VersionedRecord], wanted: ReadFilter | None
     ) -> Iterator[Event]:
-        events = filter(is_event_within(wanted), records)
+        events = filter(is_event_within(wanted, self._types), records)
         while page := list(islice(events, PAGE_EVENTS)):
             yield from self._events_of(page)
 

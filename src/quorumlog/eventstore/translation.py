@@ -221,28 +221,34 @@ def stored_records(
     return stored
 
 
-def is_event(record: VersionedRecord) -> bool:
+def is_event(record: VersionedRecord, types: EventTypes | None = None) -> bool:
     """Whether ``record`` is an event, other than the deletion of its stream."""
     headers = record.headers
     if TYPE not in headers:
-        return is_untyped_event(record)
+        return is_untyped_event(record, types)
     return record.value is not None and RECORD_ID in headers
 
 
-def is_untyped_event(record: VersionedRecord) -> bool:
+def is_untyped_event(record: VersionedRecord, types: EventTypes | None) -> bool:
     """Whether a record without a type has a JSON object, and a UUID as its only header. That is
-    what a program appends with ``AppendKeyed`` if it does not know the headers above."""
+    what a program appends with ``AppendKeyed`` if it does not know the headers above.
+
+    Registered ``types`` cannot decode it, so it would stop their aggregates and projections."""
+    if types is not None and types._by_name:
+        return False
     headers = record.headers
     has_only_id = len(headers) == 1 and len(headers.get(RECORD_ID, b"")) == 16
     return has_only_id and (record.value or b"").startswith(b"{")
 
 
-def is_event_within(wanted: ReadFilter | None) -> Callable[[VersionedRecord], bool]:
+def is_event_within(
+    wanted: ReadFilter | None, types: EventTypes
+) -> Callable[[VersionedRecord], bool]:
     """As :func:`is_event`, and the event time has to match."""
     if wanted is None:
-        return is_event
+        return lambda record: is_event(record, types)
     times = wanted.times
-    return lambda record: is_event(record) and record.event_time_ms in times
+    return lambda record: is_event(record, types) and record.event_time_ms in times
 
 
 def is_of_a_store(record: VersionedRecord) -> bool:

@@ -325,7 +325,7 @@ class States(Generic[S]):
                     oldest_position = last.offset
                 # A record without a value deletes the stream, so no version continues it.
                 next_version = None if last.value is None else last.version + 1
-                if is_event(last):
+                if is_event(last, self._store._types):
                     chosen.append(last)
             if used := used_keys(chosen):
                 events = await self._calls.result(self._store._events_of(chosen))
