@@ -124,14 +124,17 @@ class RecordsService:
         partition_count = metadata.partition_count(topic)
         starts = _starts(request, partition_count)
         cursor = await self._first_cursor(topic, topic_id, starts)
-        yield pb.ReadResponse(next_offsets=cursor, topic_id=topic_id)
+        unsent = dict(cursor)
+        # A replay begins with records, on which programs for earlier releases may rely.
+        if request.follow or request.latest:
+            yield _response([], unsent, topic_id)
         reads_added = request.follow and not request.HasField("partition")
         reader = TopicReader(self.reading, topic, topic_id, follow=request.follow, wanted=wanted)
         async with aclosing(reader):
             for partition in starts:
                 reader.add(partition, At(cursor[partition]) if partition in cursor else Earliest())
             while (taken := await reader.take()) is not None:
-                yield _response(taken, topic_id)
+                yield _response(taken, unsent, topic_id)
                 while reads_added and partition_count < metadata.partition_count(topic):
                     reader.add(partition_count, Earliest())
                     partition_count += 1
@@ -272,9 +275,13 @@ def _starts(request: pb.ReadRequest, partition_count: int) -> dict[int, Start]:
     }
 
 
-def _response(taken: list[PlainRecords], topic_id: TopicId) -> pb.ReadResponse:
-    """This empties ``taken``, which would be a further copy while the response waits."""
-    response = pb.ReadResponse(topic_id=topic_id)
+def _response(
+    taken: list[PlainRecords], unsent: dict[int, int], topic_id: TopicId
+) -> pb.ReadResponse:
+    """This empties ``taken``, which would be a further copy while the response waits, and
+    ``unsent``, the offsets of the first cursor."""
+    response = pb.ReadResponse(next_offsets=unsent, topic_id=topic_id)
+    unsent.clear()
     for records in taken:
         response.MergeFromString(records.encoded)
         response.next_offsets[records.partition] = records.next_offset

@@ -107,7 +107,7 @@ def test_a_page_of_large_records_says_that_there_are_more(client, channel, topic
         page = LogStub(channel).ReadKey(pb.ReadKeyRequest(topic=topic, key=b"k", reverse=reverse))
         assert (len(page.records), page.has_more) == (2, True)
     stream = RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
-    assert [len(response.records) for response in stream] == [0] + [1] * COUNT
+    assert [len(response.records) for response in stream] == [1] * COUNT
     with client.consumer(topic, follow=False, max_bytes=MAX_MESSAGE_BYTES) as consumer:
         assert len([*consumer]) == COUNT
 

@@ -339,6 +339,13 @@ async def test_a_reader_from_latest_resumes_from_its_first_response(
     assert cursor == {0: 2, 1: 1}
 
 
+async def test_a_replay_begins_with_records_and_the_whole_cursor(service: RecordsService) -> None:
+    assert [each async for each in read(service)] == []
+    await append(service, b"a")
+    (only,) = [each async for each in read(service, timestamp_ms=0)]
+    assert (only.records[0].value, only.next_offsets) == (b"a", {0: 1, 1: 0})
+
+
 async def test_followers_share_fetches_and_each_gets_every_record(cluster: Brokers) -> None:
     service = RecordsService(cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]))
     await cluster.lead("t", "c")

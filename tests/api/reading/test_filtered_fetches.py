@@ -22,7 +22,7 @@ async def test_read_filtered_returns_matches_and_where_to_continue(cluster, call
     await cluster.lead("f", leader)
     service = RecordsService(cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]))
     request = plain_pb2.ReadRequest(topic="f", filter={"contains": b"y", "since_ms": -1})
-    _, found, last = [each async for each in service.ReadFiltered(request, caller)]
+    found, last = [each async for each in service.ReadFiltered(request, caller)]
     assert ([each.offset for each in found.records], last.next_offsets) == ([1], {0: 3})
     with pytest.raises(InvalidArgument, match="call ReadFiltered"):
         await anext(service.Read(request, caller))

@@ -188,7 +188,7 @@ async def test_a_plain_reader_is_slowed_down(cluster, client):
         await method_of(cluster, "/quorumlog.v1.Records/Read").stream(
             request, respond, LOCAL_CALLER
         )
-    assert len(responses) == 3  # the first has only the cursor
+    assert len(responses) == 2
 
 
 @on_nodes(1)
