@@ -58,6 +58,8 @@ class NodePath:
         self._connector = connector
         self._cluster = cluster
         self._direct: Connection | None = None
+        self._stranger: Connection | None = None
+        """To the node's address, if another cluster has responded there."""
         self._relays: dict[str, Connection] = {}
         """By server. They stay open, because a connection that a proxy drains still has streams."""
         self._server = ""
@@ -118,7 +120,7 @@ class NodePath:
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:
-            for connection in filter(None, (self._direct, *self._relays.values())):
+            for connection in filter(None, (self._direct, self._stranger, *self._relays.values())):
                 stack.push_async_callback(connection.close)
             await self._tasks.close()
 
@@ -166,6 +168,8 @@ class NodePath:
                 return connection
         own_error = None if self._server else direct.result()
         if own_error is not None and own_error.is_answer:
+            if self._stranger is not None:
+                return self._stranger  # not final, because a relay may work again
             # A node runs there, and the call itself will get its refusal.
             self._direct = self._connector.connect(self._address)
             return self._direct
@@ -189,6 +193,7 @@ class NodePath:
             metadata = await ask_cluster(connection, _PROBE_S)
             # A container may advertise 127.0.0.1:7400, where its host runs another node.
             if self._cluster.id not in ("", metadata.cluster_id):
+                self._stranger = self._stranger or connection
                 stranger = not_sent(f"{self._address} belongs to another cluster")
                 stranger.is_answer = True
                 return stranger
@@ -196,7 +201,7 @@ class NodePath:
         except QuorumlogError as error:
             return copy(error)  # without its traceback, which would keep gRPC in use
         finally:
-            if connection is not self._direct:
+            if connection not in (self._direct, self._stranger):
                 await connection.close()
         for stream in list(self._relayed_streams):
             stream.cancel()  # its owner opens it again
