@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.api.serving.duplex import AwaitedMessages, Messages
+from quorumlog.api.serving.duplex import AwaitedMessages, Messages, Send
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
 from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
 from quorumlog.api.serving.methods import Method, MethodTable
@@ -88,7 +88,7 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
             return encoded
 
         try:
-            await method.stream(receive, context.write, _begin_call(context, method))
+            await method.stream(receive, _writer_of(context), _begin_call(context, method))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -111,6 +111,19 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     await context.abort(*status_of(error, localized))
 
 
+def _writer_of(context: Any) -> Send:
+    """A write that waits for flow control fails when the caller cancels, before gRPC cancels the
+    handler. gRPC would log that error as a bug of the server."""
+
+    async def write(response: bytes) -> None:
+        try:
+            await context.write(response)
+        except grpc.aio.InternalError as error:
+            raise asyncio.CancelledError from error
+
+    return write
+
+
 def _begin_call(context: Any, method: Method) -> GrpcCaller:
     """Return the caller, for whose connection the task of the call works from now on."""
     caller = GrpcCaller(context, method.path)
@@ -130,7 +143,7 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
         nonlocal is_admitted
         is_admitted = True
         if not any(key == METADATA_KEY for key, _ in context.invocation_metadata() or ()):
-            return AwaitedMessages(reader_of(context), context.write)
+            return AwaitedMessages(reader_of(context), _writer_of(context))
         stream = SwitchingStream(reader_of(context), context.write, is_caller=False)
         stack.enter_context(closing(stream))
         # The result is None only for a call in clear text, also if the caller shows no certificate.

@@ -29,10 +29,14 @@ async def topic(client):
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def calls(nodes, topic):
+async def node(nodes, topic):
     await until(lambda: all(each.broker.metadata.has_topic(topic) for each in nodes))
     replicas = nodes[0].broker.metadata.partition(topic, 0).replicas
-    node = next(each for each in nodes if each.node_id not in replicas)
+    return next(each for each in nodes if each.node_id not in replicas)
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def calls(node):
     async with open_channel(node.address) as channel:
         yield PlainCalls(channel)
     await until(lambda: node.broker.response_memory.used_bytes == 0)

@@ -4,9 +4,11 @@ from uuid import uuid4
 
 import pytest
 
+from quorumlog.broker.response_memory import MAX_BYTES, Hold
 from quorumlog.eventstore import NewEvent
 from support.group_members import send
 from support.plain_calls import reason_of
+from support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
@@ -114,3 +116,25 @@ async def test_a_checkpoint_is_shared_with_python(client, topic, calls):
         await reason_of(calls("CommitCheckpoint", **named, next_offsets={0: 4}))
         == "OFFSET_OUT_OF_RANGE"
     )
+
+
+async def test_a_subscription_with_much_to_read_waits_for_memory(topic, node, calls):
+    async def append():
+        large = event(data=bytes(200_000), codec="bytes")
+        await calls("AppendEvents", topic=topic, stream="a", events=[large])
+
+    async def next_positions():
+        while not (events := (await call.read()).events):
+            pass
+        return [each.position for each in events]
+
+    memory = node.broker.response_memory
+    call = calls("ReadEvents", topic=topic, follow=True)
+    await call.read()
+    with Hold(memory) as others:
+        others.keep(MAX_BYTES)
+        await append()
+        assert await next_positions() == [0]
+        await append()
+        await until(lambda: memory.waiting == 1)
+    assert await next_positions() == [1]

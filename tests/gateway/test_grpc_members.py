@@ -4,8 +4,10 @@ from uuid import uuid4
 
 import pytest
 
-from support.group_members import send
+from quorumlog.client.groups.session import Session
+from support.group_members import send, take
 from support.plain_calls import reason_of
+from support.waiting import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
@@ -73,12 +75,16 @@ async def test_the_records_of_a_caller_that_has_gone_are_delivered_again(
 
 
 @pytest.mark.slow
-async def test_a_caller_that_neither_reads_nor_writes_loses_its_partition(client, topic, calls):
+async def test_a_caller_that_neither_reads_nor_writes_loses_its_partition(
+    client, topic, node, calls, caplog
+):
     await send(client, topic, [bytes(500_000)] * 40)
     stalled = await calls.join(topic, topic, timeout_ms=1000)
     async with client.group_consumer(topic, topic) as consumer:
         assert (await anext(consumer)).offset == 0
     stalled.call.cancel()
+    await until(lambda: node.broker.response_memory.used_bytes == 0)
+    assert "ExecuteBatchError" not in caplog.text
 
 
 async def test_a_queue_member_accepts_releases_and_rejects(client, topic, calls):
@@ -123,3 +129,18 @@ async def test_a_member_ends_with_its_topic(client, topic, calls, queue):
     member = await calls.join(topic, topic, queue=queue)
     await client.delete_topic(topic, force=True)
     assert await reason_of(member.end()) == "UNKNOWN_TOPIC"
+
+
+async def test_the_jobs_that_a_node_reads_ahead_are_counted_and_limited(
+    client, topic, node, calls, monkeypatch
+):
+    # As after a burst of small jobs.
+    monkeypatch.setattr(Session, "_recently_settled", lambda _: 1000)
+    monkeypatch.setattr("quorumlog.client.groups.session._UNUSED_S", 600.0)
+    await send(client, topic, [bytes(500_000)] * 20)
+    member = await calls.join(topic, topic, queue={})
+    await member.take(1)
+    await until(lambda: node.broker.response_memory.used_bytes > 1024 * 1024)
+    async with client.queue(topic, topic) as queue:
+        assert len(await take(queue, 8)) == 8  # the node has left them
+    await member.leave()

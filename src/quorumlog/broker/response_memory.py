@@ -63,6 +63,12 @@ class ResponseMemory:
         """The bytes that the pool has left for ``owner``. They may be negative."""
         return min(POOL_BYTES - self._pooled_bytes, OWNER_BYTES - self._held.get(owner, 0))
 
+    async def wait_for_room(self, timeout_s: float | None = None) -> bool:
+        """Wait until a read would get memory, but take none: it may wait long for its records.
+        Returns False after the timeout."""
+        with Hold(self) as hold:
+            return bool(await hold.reserve(SMALL_BYTES, timeout_s))
+
     def converting(self, fetched: Fetch) -> AbstractAsyncContextManager[None]:
         """Limit the large conversions that run at a time, because each needs several copies of its
         batches. The block must wait for nothing but the scheduler."""

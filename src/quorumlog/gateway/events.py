@@ -7,7 +7,7 @@ from typing import Final
 from quorumlog.api.reading.topic_reader import ReadServices
 from quorumlog.api.serving import holds
 from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, CallHold, Hold
+from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, UNCOUNTED_BYTES, CallHold, Hold
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
@@ -131,6 +131,9 @@ class EventCalls:
                             events[-1].position + 1 if is_full else reader.offset, events
                         )
                     del records, events
+                    may_lag = request.follow and hold.size_bytes > UNCOUNTED_BYTES
+                while may_lag and not await self._memory.wait_for_room(self._heartbeat_s):
+                    yield response(reader.offset)
         finally:
             reader.release()
 

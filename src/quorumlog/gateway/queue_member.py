@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from quorumlog.broker.response_memory import SMALL_BYTES, Hold
+from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, Hold, ResponseMemory
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.jobs import rejected, released
 from quorumlog.client.groups.relayed import RelayedJob
@@ -16,6 +16,7 @@ from quorumlog.types import given_time_ms
 
 _MAX_ATTEMPTS: Final = 5
 _JOBS_PER_STEP: Final = 100
+_READ_AHEAD_BYTES: Final = 1024 * 1024
 
 
 class QueueMember:
@@ -38,15 +39,15 @@ class QueueMember:
         session = self._session = self._queue._session
         if session is None:
             raise AssignmentLost(self._queue.group)
+        session.budget = _ReadAhead(self._stream.memory)
         self._stream.start(session.raise_at_end())
         self._stream.send()
         while True:
             room = await self._stream.room()
-            # Only wait until there is memory: a wait for jobs must hold none.
-            with Hold(self._stream.memory) as hold:
-                await hold.reserve(SMALL_BYTES)
             if session.received:
                 await defer(Work.READ)
+            else:
+                await self._stream.memory.wait_for_room()
             await self._send(session, room)
 
     def accept(self, receipts: Sequence[RelayedJob]) -> None:
@@ -79,6 +80,27 @@ class QueueMember:
         self._stream.send(bytes(encoded), jobs, attempts=[job.attempt for job in jobs])
         for job in jobs:
             job.drop_record()
+
+
+class _ReadAhead:
+    """The ``ReadAheadBudget`` of a member. A job keeps its whole response in memory."""
+
+    def __init__(self, memory: ResponseMemory) -> None:
+        self._memory = memory
+        self._hold = Hold(memory)
+        self._sizes: dict[int, int] = {}
+
+    def has_room(self) -> bool:
+        is_node_short = self._memory.used_bytes >= MAX_BYTES // 2
+        return self._hold.size_bytes < _READ_AHEAD_BYTES and not is_node_short
+
+    def add(self, sequence: int, size_bytes: int) -> None:
+        self._sizes[sequence] = size_bytes
+        self._hold.keep(sum(self._sizes.values()))
+
+    def release_before(self, sequence: int) -> None:
+        self._sizes = {at: size for at, size in self._sizes.items() if at >= sequence}
+        self._hold.keep(sum(self._sizes.values()))
 
 
 def _encoded(job: RelayedJob) -> bytes:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -14,6 +15,7 @@ import quorumlog
 from cli.runner import invoke
 from examples.local_cluster import free_address
 from quorumlog.eventstore import NewEvent
+from quorumlog.gateway.events import EventCalls
 from quorumlog.net.channels import open_channel
 from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionRunner
 from quorumlog.protocol._pb import plain_pb2
@@ -92,6 +94,27 @@ async def test_a_running_projection_stops(tmp_path):
             with pytest.raises(quorumlog.ForeignReadModel):
                 await runner.wait_for(await store.append("a", NewEvent(1, "paid")))
         await runner.stop()
+
+
+async def test_the_grpc_gateway_continues_after_a_loss_of_events_that_it_has_seen(tmp_path):
+    def creation():
+        event = {"id": str(uuid4()), "type": "paid", "data": b"1"}
+        return plain_pb2.AppendEventsRequest(
+            topic="shop", stream="a", events=[event], expected_version=-1
+        )
+
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=free_address(), gossip=free_address()
+    )
+    async with quorumlog.AsyncClient(config.listen) as client:
+        async with quorumlog.Node(config) as node:
+            await client.create_topic("shop", config={"key_index": True})
+            # It outlives this node, like the gateway of a node without a replica.
+            calls = EventCalls(client, node._server.services.records.reading)
+            await calls.append(creation())
+        await asyncio.to_thread(lose_all, tmp_path)
+        async with quorumlog.Node(config):
+            assert (await calls.append(creation())).version == 0
 
 
 def test_the_searches_for_subject_keys_skip_the_lost_positions(tmp_path, views):

@@ -16,7 +16,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorumlog.client.groups.joining import RETRY_S, GroupServices
 from quorumlog.client.output_barrier import OutputsSince
@@ -76,6 +76,16 @@ class Settlements:
         self.done = asyncio.Event()
 
 
+class ReadAheadBudget(Protocol):
+    """Limits the memory of the responses whose records wait in a session."""
+
+    def has_room(self) -> bool: ...
+
+    def add(self, sequence: int, size_bytes: int) -> None: ...
+
+    def release_before(self, sequence: int) -> None: ...
+
+
 class Session:
     """The exchange of one queue consumer with the queue's leader, under one lease.
 
@@ -84,6 +94,7 @@ class Session:
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
         has_lost_outcomes: the session has ended before the cluster had confirmed all outcomes.
+        budget: a node sets it for the members that it runs.
     """
 
     def __init__(
@@ -104,6 +115,7 @@ class Session:
         self._reads_ahead = reads_ahead
         self.received: deque[tuple[pb.Job, int]] = deque()
         self.error: QuorumlogError | None = None
+        self.budget: ReadAheadBudget | None = None
         self._port = port
         self.group = group
         self._topic = topic
@@ -133,6 +145,7 @@ class Session:
 
     def want(self) -> None:
         """Call this when a handler begins to wait, or has taken a record."""
+        self._release_taken()
         if self._was_cancelled:
             self._leave()  # the program continues, and needs a new session
         elif len(self.received) <= self._ahead // 2:
@@ -150,7 +163,10 @@ class Session:
 
     async def _receive(self) -> None:
         while True:
-            count = self._waiting() + self._recently_settled() - len(self.received)
+            count = self._waiting() - len(self.received)
+            ahead = self._recently_settled()
+            if self.budget is None or self.budget.has_room():
+                count += ahead
             if count <= 0:
                 self._wants.clear()
                 await self._wants.wait()
@@ -170,6 +186,8 @@ class Session:
                 sequence = self._sequence
                 self._sequence += 1
                 self.received.extend([(job, sequence) for job in response.jobs[:]])
+                if self.budget is not None:
+                    self.budget.add(sequence, response.ByteSize())
                 asyncio.get_running_loop().call_later(_UNUSED_S, self._give_back, sequence)
                 self._on_records()
                 await asyncio.sleep(0)  # the handlers take their records first
@@ -188,6 +206,11 @@ class Session:
         """Give back the records of the requests up to this one that no handler has begun."""
         while self.received and self.received[0][1] <= through_sequence:
             self.settle(*self.received.popleft(), GIVEN_BACK)
+        self._release_taken()
+
+    def _release_taken(self) -> None:
+        if self.budget is not None:
+            self.budget.release_before(self.received[0][1] if self.received else self._sequence)
 
     def settle(
         self, job: pb.Job, sequence: int, outcome: Outcome, outputs: JobOutputs | None = None
@@ -313,6 +336,7 @@ class Session:
         self.error = error
         self._revoking = self.lease._abandon()
         self.received.clear()
+        self._release_taken()
         self._receiving.cancel()
         self._settling.cancel()
         for call in (*self._unsent, self._sending):
