@@ -4,10 +4,11 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, is_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum, IntEnum
+from enum import Enum, IntEnum, StrEnum
 from random import Random
 from types import SimpleNamespace
 from typing import Annotated, Any, Literal, NewType, TypeVar
@@ -22,6 +23,7 @@ from typing_extensions import TypeAliasType
 import quorumlog
 from quorumlog import ConfigError, InvalidArgument, UndecodableEvent
 from quorumlog.eventstore import EventTypes
+from quorumlog.eventstore.aggregates.state_codec import StateCodec
 from quorumlog.eventstore.unions import Member
 from support.event_classes import data
 
@@ -392,3 +394,28 @@ def test_such_fields_are_kept_in_a_snapshot(tmp_path):
                 bookings.execute("b", lambda _: event)
             assert typed(bookings.load("b").state.events) == typed([event])
     assert seen.folds == 0
+
+
+class Speed(StrEnum):
+    FAST = "fast"
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_literal_returns_the_member_of_its_enum(codec):
+    for member in (Speed.FAST, Level.LOW):
+        for hint in (Literal[member], Literal[member] | list[int]):
+            assert stored(hint, member, codec) is member
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+@pytest.mark.parametrize("value", [(1, 2), [1, 2]])
+def test_a_sequence_equals_what_was_written_and_can_be_stored_again(value, codec):
+    items = stored(Sequence[int], value, codec)
+    assert (value == items, value != items, items == (2, 1)) == (True, False, False)
+    for hint in (Any, list[int], list[int] | str):
+        assert stored(hint, items, codec) == [1, 2]
+    assert EventTypes(codec=codec)._encode("t", items) == EventTypes(codec=codec)._encode(
+        "t", [1, 2]
+    )
+    states = StateCodec({})
+    assert states.from_plain(states.to_plain(items)) == value

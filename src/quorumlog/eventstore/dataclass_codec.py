@@ -10,7 +10,7 @@ str, int, float, bool, None, Any, Literal     the same
 datetime, date, time, UUID, Decimal           str
 timedelta                                     str in ISO 8601 (``durations.py``)
 bytes                                         str in Base64
-Enum                                          its value
+Enum, also in a Literal                       its value
 another dataclass                             dict
 list, tuple, Sequence                         list
 set, frozenset, Set                           sorted list
@@ -47,7 +47,7 @@ from uuid import UUID
 
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.pydantic_input import Convert, input_converter
-from quorumlog.read_back import Misfit, cause_of
+from quorumlog.read_back import Misfit, SequenceItems, cause_of
 from quorumlog.scalars import builtin
 from quorumlog.signal_handlers import reraise_interruption
 
@@ -269,15 +269,15 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
             return _of_enum(hint)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin is Literal:
-        check = _one_of(arguments)
-        return Converter(check, check, _types_of(arguments), _are_plain(arguments))
+        return _of_literal(arguments)
     if origin in (Union, UnionType):
         return _of_union(arguments, where, known)
     if origin in (set, frozenset, AbstractSet):
         item = _of(arguments[0] if arguments else Any, where, known)
         return _set(set if origin is set else frozenset, item)
     if origin in (list, Sequence):
-        return _sequence(list, _of(arguments[0] if arguments else Any, where, known))
+        item = _of(arguments[0] if arguments else Any, where, known)
+        return _sequence(list if origin is list else SequenceItems, item)
     if origin is tuple and len(arguments) == 2 and arguments[1] is Ellipsis:
         return _sequence(tuple, _of(arguments[0], where, known))
     if origin is tuple and arguments:
@@ -361,13 +361,24 @@ def _are_plain(values: Iterable[Any]) -> bool:
     return all(type(each) in (str, int, bool, NoneType) for each in values)
 
 
-def _one_of(values: tuple[Any, ...]) -> Convert:
-    def check(value: Any) -> Any:
-        if value in values:
-            return value
+def _of_literal(values: tuple[Any, ...]) -> Converter:
+    members = [each for each in values if isinstance(each, Enum)]
+    others = [each for each in values if not isinstance(each, Enum)]
+
+    def to_plain(value: Any) -> Any:
+        if value not in values:
+            raise Misfit(f"not one of {values}")
+        return value.value if isinstance(value, Enum) else value
+
+    def from_plain(plain: Any) -> Any:
+        if plain in others:
+            return plain
+        for member in members:
+            if plain in (member.value, member):
+                return member
         raise Misfit(f"not one of {values}")
 
-    return check
+    return Converter(to_plain, from_plain, _types_of(map(to_plain, values)), _are_plain(values))
 
 
 def _optional(part: Converter) -> Converter:

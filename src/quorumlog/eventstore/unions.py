@@ -50,12 +50,14 @@ class Member:
         self.is_enum = isinstance(self.cls, type) and issubclass(self.cls, Enum)
         self._keys: set[str] | None = None
         self._tags: dict[str, tuple[Any, ...]] = {}
-        """The values of the ``Literal`` fields of a dataclass."""
+        """The plain values of the ``Literal`` fields of a dataclass."""
         if is_dataclass(self.cls):
             self._keys = {each.name for each in fields(self.cls)}
             for name, field_hint in get_type_hints(self.cls).items():
                 if get_origin(field_hint) is Literal:
-                    self._tags[name] = get_args(field_hint)
+                    self._tags[name] = tuple(
+                        it.value if isinstance(it, Enum) else it for it in get_args(field_hint)
+                    )
 
     def rank(self, plain: Any) -> int | None:
         """How well ``plain`` fits, without its parts. Less is better, and None is not at all."""
