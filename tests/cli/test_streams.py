@@ -141,3 +141,36 @@ def test_a_closed_pipe_ends_the_command_without_error(address):
         assert process.stdout.readline().startswith(b"0\t")
         process.stdout.close()
         assert (process.stderr.read(), process.wait(60)) == (b"", 0)
+
+
+def test_a_bare_store_is_read_while_it_is_open(tmp_path, capsys):
+    def lines(command, options=""):
+        assert run(["stream", command, path, *options.split(), "--keys", keys]) == 0
+        return [line.split("\t")[0] for line in capsys.readouterr().out.splitlines()]
+
+    path, keys = str(tmp_path / "store"), str(tmp_path / "keys.toml")
+    run(["log", "new-key", keys])
+    capsys.readouterr()
+    with quorumlog.open_event_store(path, keys=keys) as store:
+        assert lines("list") == lines("read") == lines("read", "--reverse") == []
+        store.append_batch([(name, NewEvent(0, "t")) for name in "baaac"])
+        store.delete("b")
+        store.delete("c")
+        store.append("c", NewEvent(0, "t"))
+        store.truncate("a", 1)
+        assert (lines("list"), lines("list", "c")) == (["a", "c"], ["c"])
+        for options, positions in {
+            "": "01234567",
+            "--from 3 --prefix a": "3",
+            "--from 5 --reverse": "543210",
+            "--from 2000-01-01 --reverse": "",
+            "--reverse --count 2": "76",
+            "a --from -1d": "23",
+            "a --from 2": "3",
+            "a --from 2 --reverse": "32",
+            "c": "7",
+        }.items():
+            assert lines("read", options) == list(positions), options
+        assert run(["stream", "read", path, "b", "--keys", keys]) == 1
+    assert run(["stream", "list", f"{path}-typo"]) == 1
+    assert not (tmp_path / "store-typo").exists()

@@ -9,7 +9,7 @@ import base64
 import json
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
@@ -17,20 +17,22 @@ from uuid import UUID
 
 import click
 
-from quorumlog.cli.connect import CliContext, pass_context, record_options, with_client
+from quorumlog.cli.connect import CliContext, pass_context, record_options, run_async, with_client
 from quorumlog.cli.output import local_time, print_json
 from quorumlog.cli.positions import parse_event_time
 from quorumlog.client.reports.documents import Document, as_base64, text_or_base64
-from quorumlog.errors import NotFound, QuorumlogError
+from quorumlog.errors import QuorumlogError
 from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
-    from quorumlog.client.client import AsyncClient
-    from quorumlog.eventstore.aio import AsyncEventStore
+    from quorumlog.cli.stream_sources import Source
     from quorumlog.eventstore.models import Event
-    from quorumlog.types import VersionedRecord
 
 _NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)
+
+_keys_option = click.option(
+    "--keys", metavar="FILE", help="Read an encrypted directory with this key file."
+)
 
 
 def _parse_start(
@@ -54,20 +56,23 @@ def stream() -> None:
 
 
 @stream.command("list")
-@click.argument("topic")
+@click.argument("topic", metavar="TOPIC|DIR/")
 @click.argument("prefix", default="")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="List at most N streams.")
+@_keys_option
 @record_options
 @pass_context
-def list_streams(context: CliContext, topic: str, prefix: str, count: int | None) -> None:
+def list_streams(
+    context: CliContext, topic: str, prefix: str, count: int | None, keys: str | None
+) -> None:
     """List the streams whose names begin with PREFIX.
 
-    --json prints one object per line.
+    A name with a slash is a directory of `open_event_store`. --json prints one object per line.
     """
 
-    async def work(client: "AsyncClient") -> None:
+    async def work(source: "Source") -> None:
         printed = 0
-        async for key in _store_in(client, topic)._log.list_keys(os.fsencode(prefix)):
+        async for key in source.streams(os.fsencode(prefix)):
             if context.json:
                 print_json(text_or_base64("stream", key))
             else:
@@ -76,11 +81,11 @@ def list_streams(context: CliContext, topic: str, prefix: str, count: int | None
             if printed == count:
                 break
 
-    with_client(context, work)
+    _with_source(context, topic, keys, work)
 
 
 @stream.command("read")
-@click.argument("topic")
+@click.argument("topic", metavar="TOPIC|DIR/")
 @click.argument("name", metavar="[STREAM]", required=False)
 @click.option(
     "--from",
@@ -95,6 +100,7 @@ def list_streams(context: CliContext, topic: str, prefix: str, count: int | None
     "--type", "types", multiple=True, metavar="TYPE", help="Print only this type. Repeatable."
 )
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Print at most N events.")
+@_keys_option
 @record_options
 @pass_context
 def read(
@@ -106,29 +112,26 @@ def read(
     prefix: str,
     types: tuple[str, ...],
     count: int | None,
+    keys: str | None,
 ) -> None:
     """Print the events of STREAM, or of all streams.
 
     A line has the position, append time, stream, version, type and data, separated by tabs. --json
     prints one object per line, also with ids and metadata. Binary data is printed as Base64, and
-    encrypted data is omitted. The command exits with 1 if STREAM does not exist.
+    encrypted data is omitted. The command exits with 1 if STREAM does not exist. A name with a
+    slash is a directory of `open_event_store`, which may be in use.
     """
     if name is not None and prefix:
         raise click.UsageError("pass either STREAM or --prefix, not both")
     wanted = {os.fsencode(each) for each in types}
 
-    async def work(client: "AsyncClient") -> None:
+    async def work(source: "Source") -> None:
         from quorumlog.eventstore.models import TYPE
-        from quorumlog.eventstore.translation import stream_key
 
-        store = _store_in(client, topic)
         if name is None:
-            events = store.read_all(start, reverse=reverse, prefix=prefix)
+            events = source.read_all(start, reverse, prefix)
         else:
-            newest = await store._log.newest(stream_key(name))
-            if newest is None or newest.value is None:
-                raise NotFound(f"topic {topic!r} has no stream {name!r}")
-            events = store.read(name, start, reverse=reverse)
+            events = source.read(name, start, reverse)
         printed = 0
         async for event in events:
             if wanted and event.record.headers.get(TYPE) not in wanted:
@@ -141,20 +144,28 @@ def read(
             if printed == count:
                 break
 
-    with_client(context, work)
+    _with_source(context, topic, keys, work)
 
 
-def _store_in(client: "AsyncClient", topic: str) -> "AsyncEventStore":
-    """Return a store that creates no topic, and leaves events encrypted."""
-    from quorumlog.client.events.topic_log import AsyncTopicLog
-    from quorumlog.eventstore.aio import AsyncEventStore
-    from quorumlog.eventstore.translation import events_of
+def _with_source(
+    context: CliContext,
+    store: str,
+    keys: str | None,
+    work: "Callable[[Source], Coroutine[Any, Any, None]]",
+) -> None:
+    from quorumlog.cli.stream_sources import DirectorySource, TopicSource
 
-    class StoreWithoutKeys(AsyncEventStore):
-        async def _events_of(self, records: "Sequence[VersionedRecord]") -> "Sequence[Event]":
-            return events_of(self._types, records)
+    if not os.path.dirname(store):  # the name of a topic has no slash
+        if keys is not None:
+            raise click.UsageError("--keys needs a directory, such as events/, not a topic")
+        with_client(context, lambda client: work(TopicSource(client, store)))
+        return
+    if context.servers or context.context_name:
+        raise click.UsageError("pass either a directory, or a topic with --server or --context")
+    from quorumlog.embedded.following import follow
 
-    return StoreWithoutKeys(AsyncTopicLog(client, topic, may_create=False))
+    with follow(store, keys=keys) as follower:
+        run_async(work(DirectorySource(follower, store)))
 
 
 def _line(event: "Event") -> str:
@@ -192,7 +203,7 @@ def _document(event: "Event") -> Document:
         "position": record.offset,
         **text_or_base64("stream", record.key),
         "version": record.version,
-        "type": headers[models.TYPE],
+        "type": headers.get(models.TYPE, ""),
         **data,
         "id": str(UUID(bytes=event_id)) if len(event_id) == 16 else event_id.hex(),
         "timestamp_ms": record.timestamp_ms,

@@ -1,0 +1,146 @@
+"""The two kinds of event stores that ``quorumlog stream`` reads. Both leave events encrypted."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.client.events.topic_log import AsyncTopicLog
+from quorumlog.errors import NotFound
+from quorumlog.eventstore.aio import AsyncEventStore
+from quorumlog.eventstore.event_types import EventTypes
+from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.selection import EventFilter
+from quorumlog.eventstore.translation import events_of, is_event, stream_key, time_bound
+from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.types import VersionedRecord
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.embedded.following import LogFollower
+
+_READ_BYTES: Final = 256 * 1024
+
+_Start = int | datetime | None
+
+
+class _StoreWithoutKeys(AsyncEventStore):
+    async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
+        return events_of(self._types, records)
+
+
+class TopicSource:
+    """A store in a topic, which is never created."""
+
+    def __init__(self, client: "AsyncClient", topic: str) -> None:
+        self._topic = topic
+        self._log = AsyncTopicLog(client, topic, may_create=False)
+        self._store = _StoreWithoutKeys(self._log)
+
+    def streams(self, prefix: bytes) -> AsyncIterator[bytes]:
+        return self._log.list_keys(prefix)
+
+    def read_all(self, start: _Start, reverse: bool, prefix: str) -> AsyncIterator[Event]:
+        return self._store.read_all(start, reverse=reverse, prefix=prefix)
+
+    async def read(self, name: str, start: _Start, reverse: bool) -> AsyncIterator[Event]:
+        newest = await self._log.newest(stream_key(name))
+        if newest is None or newest.value is None:
+            raise NotFound(f"topic {self._topic!r} has no stream {name!r}")
+        async for event in self._store.read(name, start, reverse=reverse):
+            yield event
+
+
+class DirectorySource:
+    """A store of ``open_event_store``, which a program may have open.
+
+    The key index belongs to that program, so finding streams takes a pass through the log.
+    """
+
+    def __init__(self, follower: "LogFollower[bytes | None]", path: str) -> None:
+        self._follower = follower
+        self._path = path
+        self._types = EventTypes()
+        self._end = follower.end_offset
+        self._first = follower.start_offset
+
+    async def streams(self, prefix: bytes) -> AsyncIterator[bytes]:
+        exists = {}
+        async for batch in self._batches(self._first):
+            for record in self._records(batch):
+                if record.key is not None and record.key.startswith(prefix):
+                    exists[record.key] = record.value is not None
+        for key in sorted(exists):
+            if exists[key]:
+                yield key
+
+    async def read_all(self, start: _Start, reverse: bool, prefix: str) -> AsyncIterator[Event]:
+        wanted = self._range(start, reverse)
+        chosen = EventFilter(self._types, None, prefix)
+        first = min(wanted.stop, self._end) - 1 if reverse else max(wanted.start, self._first)
+        async for batch in self._batches(first, reverse):
+            events = events_of(self._types, chosen.select(self._records(batch)))
+            for event in reversed(events) if reverse else events:
+                if event.position in wanted:
+                    yield event
+
+    async def read(self, name: str, start: _Start, reverse: bool) -> AsyncIterator[Event]:
+        records = await self._records_of(stream_key(name))
+        if not records:
+            raise NotFound(f"{self._path} has no stream {name!r}")
+        wanted = self._range(start, reverse)
+        events = events_of(self._types, filter(is_event, records))
+        for event in reversed(events) if reverse else events:
+            if (event.version if isinstance(start, int) else event.position) in wanted:
+                yield event
+
+    async def _records_of(self, key: bytes) -> list[VersionedRecord]:
+        """The records of a stream that are neither deleted nor truncated."""
+        kept: list[VersionedRecord] = []
+        async for batch in self._batches(self._first):
+            cut = truncation_of(batch.body) if batch.header.kind is Kind.COMMAND else None
+            if cut is not None and cut.key == key:
+                kept = [record for record in kept if record.offset >= cut.before_offset]
+            for record in self._records(batch):
+                if record.key == key and record.value is None:
+                    kept.clear()
+                elif record.key == key:
+                    kept.append(record)
+        return kept
+
+    def _range(self, start: _Start, reverse: bool) -> range:
+        """The positions or versions that a read from ``start`` includes."""
+        if start is None:
+            return range(self._end)
+        if isinstance(start, datetime):
+            bound: int = self._follower.offset_for_time(time_bound(start, reverse=reverse))
+        else:
+            bound = start + reverse
+        return range(bound) if reverse else range(bound, self._end)
+
+    def _records(self, batch: Batch) -> list[VersionedRecord]:
+        if batch.header.kind is not Kind.RECORDS:
+            return []
+        return decode_versioned(batch.header, batch.body, self._first)
+
+    async def _batches(self, position: int, reverse: bool = False) -> AsyncIterator[Batch]:
+        """The batches from the one with ``position`` on. Ctrl-C can cancel between two reads."""
+        if not self._first <= position < self._end:
+            return
+        log = self._follower._log
+        index = log.index_of_offset(position)
+        reads = self._before(index + 1) if reverse else log.stream(index, _READ_BYTES)
+        for batches in reads:
+            await asyncio.sleep(0)
+            for batch in batches:
+                yield batch
+
+    def _before(self, index: int) -> Iterator[list[Batch]]:
+        while batches := self._follower._log.batches_before(index, _READ_BYTES):
+            index = batches[0].header.index
+            yield batches[::-1]
+
+
+Source = TopicSource | DirectorySource
