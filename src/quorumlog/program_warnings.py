@@ -21,6 +21,15 @@ def warn_of_loss(message: str, *, may_raise: bool) -> None:
         warnings.showwarning(warning, RuntimeWarning, file, line)
 
 
+def warn_of_clear_text(directory: str, remedy: str) -> None:
+    """For a directory without keys, while the environment has those of ``quorumlog serve``."""
+    warn_of_loss(
+        f"{directory} is not encrypted, because QUORUMLOG_KEYS applies only to `quorumlog serve`: "
+        f"{remedy}, or unset the variable",
+        may_raise=False,
+    )
+
+
 def warn_of_argument(message: str) -> None:
     _, level = _entry()
     warnings.warn(message, RuntimeWarning, stacklevel=level + 1)

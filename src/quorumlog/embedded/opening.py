@@ -123,6 +123,12 @@ def open(
     else:
         refuse_address("path", path)
         directory = real_path("path", path)
+        if keys is None and os.environ.get("QUORUMLOG_KEYS"):
+            from quorumlog.program_warnings import warn_of_clear_text
+
+            warn_of_clear_text(
+                directory, "open it with `keys=`, use an encrypted `file:` directory"
+            )
         open_key_store = partial(_open_key_store, f"{directory}/{KEY_INDEX_NAME}")
     return EmbeddedLog(
         disk,

@@ -130,6 +130,10 @@ def place_at(address: Address) -> "list[str] | Connector":
         from quorumlog.local.ignored_settings import warn_of_ignored_settings
 
         warn_of_ignored_settings(address.path)
+    if isinstance(address, DirectoryAddress) and os.environ.get("QUORUMLOG_KEYS"):
+        from quorumlog.local.ignored_settings import warn_unless_encrypted
+
+        warn_unless_encrypted(address.path)
     if isinstance(address, DirectoryAddress) and address.exclusive:
         with _without_collections():
             from quorumlog.local.in_process.exclusive import exclusive_connector

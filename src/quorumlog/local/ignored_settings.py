@@ -1,14 +1,14 @@
-"""Warns a program of the settings in its directory's ``quorumlog.toml`` that have no effect.
+"""Warns a program of the settings for its directory that have no effect.
 
 The client does this, because the program sees no message of a node in another process. The node
-reads the same file (``node/settings.py``), and raises the errors in it.
+reads the same ``quorumlog.toml`` (``node/settings.py``), and raises the errors in it.
 """
 
 import os
 import tomllib
 from typing import Final
 
-from quorumlog.program_warnings import warn_of_loss
+from quorumlog.program_warnings import warn_of_clear_text, warn_of_loss
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
 
 ONLY_FOR_SERVE: Final = frozenset(
@@ -32,8 +32,7 @@ def warn_of_ignored_settings(directory: str) -> None:
     """Show a ``RuntimeWarning`` once in each process. It is never raised."""
     path = f"{directory}/{SETTINGS_NAME}"
     try:
-        with open(path, encoding="utf-8-sig") as file:
-            settings = tomllib.loads(file.read())
+        settings = _read(path)
         if _is_for_serve(settings.get("data_dir"), directory):
             return
     except (OSError, ValueError, RecursionError):
@@ -49,6 +48,24 @@ def warn_of_ignored_settings(directory: str) -> None:
     if names and message not in _shown:
         _shown.add(message)
         warn_of_loss(message, may_raise=False)
+
+
+def warn_unless_encrypted(directory: str) -> None:
+    """Call this if ``QUORUMLOG_KEYS`` is set. The node ignores the environment, because any program
+    may start it, and those without the variable could no longer open the directory."""
+    path = f"{directory}/{SETTINGS_NAME}"
+    try:
+        has_keys = os.path.exists(path) and _read(path).get("keys")
+    except (OSError, ValueError, RecursionError):
+        return
+    if not has_keys and directory not in _shown:
+        _shown.add(directory)
+        warn_of_clear_text(directory, f'write keys = "FILE" in {path}')
+
+
+def _read(path: str) -> dict[str, object]:
+    with open(path, encoding="utf-8-sig") as file:
+        return tomllib.loads(file.read())
 
 
 def _is_for_serve(data_dir: object, directory: str) -> bool:
