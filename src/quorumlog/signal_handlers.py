@@ -4,13 +4,15 @@ A handler may raise any exception, as the timeouts of Celery and of ``signal.ala
 catches ``Exception`` or ``OSError`` must not take that for a bad value or a failed disk. And a
 handler must not wait for a lock of the call that it has interrupted.
 
-A handler is recognized by its arguments: Python passes it the frame that it has interrupted.
+A handler is recognized by its arguments: Python passes it the frame that it has interrupted, and
+the number of the signal for which it is installed.
 """
 
+import signal
 import sys
 from collections.abc import Callable
 from threading import Thread
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Final
 
 _CLOSE_WAIT_S: Final = 1.0
@@ -95,4 +97,11 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
         rest = values.get(code.co_varnames[count + code.co_kwonlyargcount])
         if isinstance(rest, tuple):
             arguments += rest
-    return any(argument is caller for argument in arguments)
+    return any(argument is caller or _handles(code, argument) for argument in arguments)
+
+
+def _handles(code: CodeType, number: object) -> bool:
+    """Whether ``code`` is installed for this signal. It may have reassigned its other argument."""
+    if type(number) is not int or not 0 < number < signal.NSIG:
+        return False
+    return getattr(signal.getsignal(number), "__code__", None) is code

@@ -91,6 +91,9 @@ MAX_SUBSCRIPTIONS = 4096
 NO_HEADERS: Mapping[str, bytes] = MappingProxyType({})
 """The headers of all records without headers. This mapping is read-only."""
 
+SUBJECT: Final = "subject"
+"""The header of an event that names the person with whose key its data is encrypted."""
+
 RECORD_ID: Final = "quorumlog-id"
 """The header with the id of a record. A record whose id is in the index is not appended again."""
 
@@ -270,12 +273,13 @@ class KeySpan(NamedTuple):
     not say that: old records may have been deleted, and versions can begin again.
 
     A log may also refuse it when it is met, if it cannot be sure, as after a restart of the node.
-    Only the aggregates of event stores use it, to append without reading first.
+    Only the aggregates of releases 0.4 and 0.5 use it, to append without reading first.
 
     Attributes:
         first_offset: the key still has this record, and so all later ones.
         last_offset: its newest record.
-        incarnation: from the :class:`Receipt` for the newest record.
+        incarnation: the run of the node that has appended it. During one run, an offset never gets
+            another record.
     """
 
     first_offset: int
@@ -335,15 +339,11 @@ class Receipt(NamedTuple):
     Attributes:
         records: as they were stored. Tracing may have added headers.
         timestamp_ms: the time of the append. Not reliable for a duplicate.
-        incarnation: identifies the run of the node that has appended them, from its start to its
-            end. During one run, an offset never gets another record. 0: the node cannot check a
-            :class:`KeySpan`.
     """
 
     appended: Appended
     records: Sequence[RecordData]
     timestamp_ms: int
-    incarnation: int
 
 
 class VersionedRecord(NamedTuple, Generic[V_co]):

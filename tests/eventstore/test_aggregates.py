@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -308,3 +309,19 @@ def test_mistakes_are_explained():
         ):
             with pytest.raises(quorumlog.QuorumlogError, match=text):
                 call()
+
+
+def test_a_repeated_command_does_not_swallow_a_time_limit():
+    def time_is_up(number, frame):
+        frame = frame.f_back
+        raise TimeoutError
+
+    previous = signal.signal(signal.SIGINT, time_is_up)
+    try:
+        with quorumlog.open_event_store(None, types=types) as store:
+            accounts = accounts_of(store)
+            accounts.execute("a", Account.move, 1, command_id="x")
+            with pytest.raises(TimeoutError):
+                accounts.execute("a", lambda _: signal.raise_signal(signal.SIGINT), command_id="x")
+    finally:
+        signal.signal(signal.SIGINT, previous)

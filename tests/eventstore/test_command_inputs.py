@@ -1,7 +1,9 @@
 """Commands whose decision consumes or changes its inputs."""
 
+import csv
 import io
 import itertools
+import os
 import queue
 import sqlite3
 from collections import deque
@@ -64,6 +66,8 @@ REPLAYED = {
     "map": lambda: [Cart.add, map(str.lower, "XY")],
     "generator": lambda: [Cart.add, (item for item in "xy")],
     "endless": lambda: [lambda c, i: c.add([next(i), next(i)]), itertools.cycle("xyz")],
+    "file": lambda: [lambda cart, file: cart.add(file.read()), io.StringIO("xy")],
+    "csv": lambda: [lambda c, rows: c.add(r["a"] for r in rows), csv.DictReader("axy")],
     "passed twice": lambda: [lambda c, a, b: c.add([next(a), next(b)]), *[iter("xy")] * 2],
 }
 CONSUMED = {
@@ -76,7 +80,6 @@ CONSUMED = {
     "partial": lambda: [partial(Cart.add, items=iter("xy"))],
     "callable": lambda: [Importer(iter("xy"))],
     "method": lambda: [Importer(iter("xy")).__call__],
-    "file": lambda: [lambda cart, file: cart.add(file.read()), io.StringIO("xy")],
     "list": lambda: [Cart.take, ["y", "x"]],
     "deque": lambda: [Cart.take, deque("yx")],
     "dict": lambda: [lambda cart, order: cart.add(order.pop("items")), {"items": "xy"}],
@@ -144,20 +147,21 @@ def test_a_retry_gets_the_items_of_an_iterator_again(shop, name):
     assert shop.events() == ["a", "b", "xy"]
 
 
-@pytest.mark.parametrize("name", CONSUMED)
-def test_a_conflict_is_raised_if_the_input_is_consumed(shop, name):
+def test_a_conflict_is_raised_if_a_file_cannot_be_rewound(shop):
+    reading, writing = os.pipe()
+    os.write(writing, b"xy")
+    os.close(writing)
     shop.race()
-    with pytest.raises(quorumlog.WrongExpectedVersion, match="has consumed"):
-        shop.execute(*CONSUMED[name]())
+    with open(reading) as pipe, pytest.raises(quorumlog.WrongExpectedVersion, match="rewound"):
+        shop.execute(lambda cart, file: cart.add(file.read()), pipe)
     assert shop.events() == ["a", "b"]
 
 
-def test_a_decision_that_draws_ids_from_a_generator_is_retried_with_a_warning(shop):
-    ids = (str(number) for number in itertools.count())
+def test_a_decision_runs_once_for_each_attempt_whatever_it_captures(shop):
+    ids = iter(["999", "1"])
     shop.race()
-    with pytest.warns(RuntimeWarning, match="skips what its decision has taken"):
-        shop.execute(lambda cart: cart.add(next(ids)))
-    assert shop.events() == ["a", "b", "2"]
+    shop.execute(lambda cart: cart.add(next(ids)))
+    assert shop.events() == ["a", "b", "1"]
 
 
 def test_a_decision_with_random_values_and_counters_is_retried(shop):
@@ -172,8 +176,8 @@ def test_a_decision_with_random_values_and_counters_is_retried(shop):
 
 
 def test_a_decision_that_looks_values_up_with_a_cursor_is_retried(shop):
-    with closing(sqlite3.connect(":memory:")) as database:
-        shop.race()
+    shop.race()
+    with closing(sqlite3.connect(":memory:")) as database, pytest.warns(match="Cursor"):
         shop.execute(lambda cart, rows: cart.add(*rows.execute("SELECT 'x'")), database.cursor())
     assert shop.events() == ["a", "b", "x"]
 

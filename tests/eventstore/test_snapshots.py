@@ -188,3 +188,50 @@ def test_what_would_not_be_read_back_is_refused():
             CODEC.to_plain(value)
     with pytest.raises(KeyError):
         CODEC.from_plain(["pathlib:Path"])
+
+
+DYNAMIC = """
+import importlib, sys, cart_program as rules
+MODULES = [rules]
+
+def paid():
+    return {amount}
+
+def fold(total, event):
+    {body}
+"""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "return getattr(rules, event.type)()",
+        "return rules.__dict__[event.type]()",
+        "return [getattr(each, event.type)() for each in MODULES][0]",
+        "from cart_program import paid as rule; return rule()",
+        "return (lambda: globals()[event.type]())()",
+        "return getattr(sys.modules[__name__], event.type)()",
+        "return getattr(importlib.import_module(__name__), event.type)()",
+    ],
+)
+def test_code_that_cannot_be_followed_has_snapshots_only_with_a_version(
+    body, monkeypatch, tmp_path
+):
+    def load(amount, **options):
+        fold = imported(monkeypatch, DYNAMIC.format(amount=amount, body=body)).fold
+        with quorumlog.open_event_store(tmp_path, fsync="never") as store:
+            if not store.load("a"):
+                store.append("a", quorumlog.eventstore.NewEvent(0, "paid"))
+            return store.aggregates(int, fold, snapshot_every=1, **options).load("a").state
+
+    assert load(-1, version=1) == -1
+    assert list(tmp_path.glob("aggregates/*/*"))
+    with pytest.warns(RuntimeWarning, match="Pass `version=`"):
+        assert load(1) == 1
+    assert load(1, version=2) == 1
+
+
+def test_named_functions_and_methods_can_be_followed(monkeypatch):
+    body = "import math; return rules.paid() + getattr(total, event.type)()"
+    module = imported(monkeypatch, DYNAMIC.format(amount=1, body=body))
+    assert fingerprint([module.fold]).blind_spot is None

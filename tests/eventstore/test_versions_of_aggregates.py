@@ -33,7 +33,7 @@ def as_of(store, point):
 
 @pytest.fixture
 def count():
-    """A decision that notes its states. It captures nothing mutable, so commands may presume."""
+    """A decision that notes its states."""
 
     def count(numbers):
         count.seen.append(numbers)
@@ -207,3 +207,22 @@ async def test_only_present_is_retried_after_a_lost_race(expected, count, monkey
             with pytest.raises(WrongExpectedVersion, match="at version 1, and was expected at 0"):
                 await command
             assert count.seen == [[0]]
+
+
+def test_a_time_lies_between_two_appends_of_one_millisecond(monkeypatch):
+    now = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
+    now_ms = int(now.timestamp()) * 1000
+    began_ns = (now_ms * 10**6 + each for each in (200_000, 800_000))
+    monkeypatch.setattr("quorumlog.eventstore.store.time_ns", began_ns.__next__)
+    monkeypatch.setattr("quorumlog.runtime.system.SystemClock.wall_ms", lambda _: now_ms)
+    with quorumlog.open_event_store(None) as store:
+        add(store, 0)
+        add(store, 1, 2)
+        for microseconds, state in {-1: [], 0: [0, 1, 2], 1: [], 700: [0], 900: [0, 1, 2]}.items():
+            moment = now + timedelta(microseconds=microseconds)
+            assert as_of(store, moment)[0] == state
+            for read in (
+                store.read("a", moment, reverse=True),
+                store.read_all(moment, reverse=True),
+            ):
+                assert [event.data for event in read] == state[::-1]

@@ -56,7 +56,7 @@ async def test_one_client_follows_its_node_to_this_release_and_back(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_node_of_release_0_3_refuses_a_state_that_it_cannot_check(tmp_path):
+async def test_a_cached_state_is_checked_at_a_node_of_release_0_3(tmp_path):
     def count(total):
         return NewEvent(total, "counted")
 

@@ -32,6 +32,7 @@ import quorumlog
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
+from quorumlog.backups.subject_key_files import omitted_key_files
 from quorumlog.backups.uploads import find_uploads
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_ring
@@ -138,6 +139,8 @@ def back_up_node(
             lost. It is then unchanged.
     """
     source, path = real_path("data_dir", data_dir), real_path("target", target)
+    for message in omitted_key_files(source):
+        _log.warning("subject_keys_omitted", remedy=message)
     with typed_errors(path):
         return copy_node(SystemDisk(), source, path, SystemClock(), key_ring(keys))
 

@@ -511,7 +511,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.client.events.topic_store import AsyncTopicEventStore
         from quorumlog.eventstore.subjects import opened_keys
 
-        return AsyncTopicEventStore(
+        store = AsyncTopicEventStore(
             AsyncTopicLog(self, topic, fencing_token),
             types,
             opened_keys(subject_keys),
@@ -519,6 +519,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             partial(self.queue, topic),
             partial(self.group_consumer, topic),
         )
+        store._find_copies = partial(self._find_event_copies, topic)
+        return store
+
+    async def _find_event_copies(self, topic: str, stream: bytes) -> list[str]:
+        from quorumlog.client.events.dead_letters import find_copies
+
+        return await find_copies(self, self.list_topics, self.consumer, topic, stream)
 
     @overload
     def consumer(

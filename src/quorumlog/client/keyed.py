@@ -24,7 +24,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Seque
 from copy import copy
 from functools import partial
 from itertools import starmap
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar, cast
 
 from fastcrc.crc32 import iscsi as crc32c
 from google.protobuf.message import Message
@@ -67,13 +67,11 @@ from quorumlog.tracing import hooks
 from quorumlog.types import (
     LOSS_STEP,
     MAX_GROUPED_APPENDS,
-    MAX_VERSION,
     PAGE_BYTES,
     PRESENT,
     Appended,
     CheckpointMove,
     ExpectedVersions,
-    KeySpan,
     KeyState,
     Offset,
     Receipt,
@@ -217,7 +215,7 @@ class KeyedCalls:
         appended = Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
-        return Receipt(appended, data, response.timestamp_ms, response.incarnation)
+        return Receipt(appended, data, response.timestamp_ms)
 
     async def _send(
         self, request: pb.AppendKeyedRequest, record_id: bytes, partition: int, topic_id: TopicId
@@ -233,11 +231,7 @@ class KeyedCalls:
                 return await self._decided(place[:3], request, doubt, has_id=bool(record_id))
         except Unavailable as error:
             # No attempt has had an effect, or the doubt would have replaced this error.
-            if any(each.HasField("span") for each in request.conditions):
-                # The command of an aggregate sends this append instead of a read, so it gets the
-                # error that the read would raise.
-                raise
-            # For other appends, programs expect this type when no leader answers in time.
+            # But programs expect this type when no leader answers in time.
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error
@@ -574,15 +568,10 @@ def _append_request(
     for key, expected in conditions.items():
         condition = request.conditions.add()
         condition.key = key
-        if isinstance(expected, KeySpan):
-            # A node that cannot check the span checks the version, which no record has.
-            condition.version = MAX_VERSION
-            span = condition.span
-            span.first_offset, span.last_offset, span.incarnation = expected
-        elif isinstance(expected, KeyState):
+        if isinstance(expected, KeyState):
             condition.present = expected is PRESENT
         else:
-            condition.version = expected
+            condition.version = cast(int, expected)  # only nodes have spans
     return request
 
 

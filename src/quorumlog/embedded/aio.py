@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
-from quorumlog.embedded.commit import ONLY_INCARNATION, Ticket
+from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts
 from quorumlog.embedded.reading import (
@@ -263,7 +263,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._log._require_keyed()
         body, count = self._log._drafter.joined(records)
         done = await self._append(body, count, None, conditions)
-        return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
+        return Receipt(done.appended, records, done.timestamp_ms)
 
     async def _oldest(self, key: bytes) -> KeyStart | None:
         return await self._run_read(partial(self._log._oldest, key))

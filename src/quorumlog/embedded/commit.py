@@ -34,9 +34,6 @@ _KEPT_BATCHES: Final = 256
 """A thread that appends alone leaves up to twice this many batches in memory. Tens of thousands of
 small ones would keep the garbage collector busy."""
 
-ONLY_INCARNATION: Final = 1
-"""For a :class:`Receipt`. What a store knows of an embedded log ends when the log is closed."""
-
 
 @dataclass(slots=True, eq=False)
 class Ticket:

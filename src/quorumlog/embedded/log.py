@@ -23,7 +23,7 @@ from quorumlog.embedded.background import (
     create_maintenance,
     log_missing_segment,
 )
-from quorumlog.embedded.commit import ONLY_INCARNATION, GroupCommit
+from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.committed import CommittedLog
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
 from quorumlog.embedded.log_read import LogRead, log_read, parts
@@ -365,7 +365,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         except BaseException as error:
             self._after_failure(error)
             raise
-        return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
+        return Receipt(done.appended, records, done.timestamp_ms)
 
     def _oldest(self, key: bytes) -> KeyStart | None:
         return self._require_keyed().oldest(key)

@@ -20,17 +20,21 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from time import time_ns
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
+from uuid import UUID
 
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
+from quorumlog.eventstore.append_times import AppendTimes
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import (
+    AsyncCopyFinder,
     AsyncEventLog,
     AsyncOpenReader,
     AsyncPermissionCheck,
@@ -38,7 +42,7 @@ from quorumlog.eventstore.ports import (
 )
 from quorumlog.eventstore.selection import EventFilter, StreamFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
-from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
+from quorumlog.eventstore.subjects import Subjects, UsedKey, names_of, ranges_from_end, used_keys
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -53,6 +57,7 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument
@@ -90,6 +95,8 @@ class AsyncEventStore:
         self._cache = SnapshotCache()
         self._snapshots: AsyncSnapshotStore | None = None
         self._check_may_erase: AsyncPermissionCheck | None = None
+        self._find_copies: AsyncCopyFinder | None = None
+        self._append_times = AppendTimes()
         self._has_subject_keys = subject_keys is not None
 
     async def append(
@@ -152,14 +159,21 @@ class AsyncEventStore:
 
     async def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
         """Encrypt and append ``records``. The commands of aggregates also append through this."""
-        self._cache.expect_change(records)
+        began_ns = time_ns()
         if subjects_of(records):
             await self._check_keys()
             records = await to_thread(self._subjects.encrypted, records)
         try:
-            return await self._log._append_events(records, expected)
+            receipt = await self._log._append_events(records, expected)
         except ConditionFailed as error:
             raise conflict_of(error) from None
+        self._append_times.add(began_ns, receipt)
+        return receipt
+
+    async def _position_at(self, time: datetime, *, reverse: bool) -> int:
+        """The position at which a read from ``time`` begins, or before which a reverse one does."""
+        position = await self._log.offset_for_time(time_bound(time, reverse=reverse))
+        return min([position, *self._append_times.positions_after(time)])
 
     async def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
@@ -176,7 +190,7 @@ class AsyncEventStore:
         cls: type[S],
         fold: Callable[[S, Event], S | None],
         *,
-        version: int = 1,
+        version: int | None = None,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
     ) -> "AsyncAggregates[S]":
@@ -185,8 +199,9 @@ class AsyncEventStore:
         Args:
             cls: ``cls()`` is the state before the first event.
             fold: gets the state and an event. It changes the state, or returns a new one.
-            version: increase it to drop the snapshots. A change of the code of ``cls``, ``fold`` or
-                the event classes drops them too, but not one of a library or a file that they use.
+            version: increase it whenever the same events give another state, to drop the snapshots.
+                Most changes of your own code drop them too. Without it, code that cannot be
+                followed, such as an import in ``fold``, gives a warning and no stored snapshots.
             snapshot_every: store a snapshot after this number of events. None: keep snapshots only
                 in memory.
             max_attempts: how often a command is tried while other writers are faster.
@@ -314,7 +329,7 @@ class AsyncEventStore:
         still return the deleted events until compaction removes them.
         """
         await self._log.truncate_key(stream_key(stream), before_version)
-        await self._drop_snapshots(stream)
+        await self._drop_copies(stream)
 
     async def delete(self, stream: str, *, expected: Expected = None) -> bool:
         """Delete a stream, and return whether it existed.
@@ -332,12 +347,12 @@ class AsyncEventStore:
             if expected is not None:
                 raise conflict_of(error) from None
             # The stream does not exist. An interrupted deletion may have left its snapshots.
-            await self._drop_snapshots(stream)
+            await self._drop_copies(stream)
             return False
-        await self._drop_snapshots(stream)
+        await self._drop_copies(stream)
         return True
 
-    async def forget(self, subject: str) -> bool:
+    async def forget(self, subject: str | UUID | int) -> bool:
         """Delete the key of a subject, and return whether there was one.
 
         From now on, the data of all events with this subject is lost, also in backups. The events
@@ -350,8 +365,12 @@ class AsyncEventStore:
         if self._check_may_erase is not None:
             await self._check_may_erase()
         await self._check_keys()
-        self._cache.forget(subject)
-        return await to_thread(self._subjects.forget, subject)
+        had_key = False
+        for name in names_of(subject):
+            self._cache.forget(name)
+            if await to_thread(self._subjects.forget, name):
+                had_key = True
+        return had_key
 
     async def forget_lost_keys(self) -> int:
         """Let all events whose keys the key file does not know count as erased.
@@ -374,15 +393,19 @@ class AsyncEventStore:
             if self._has_subject_keys:
                 await to_thread(self._subjects.close)
 
-    async def _drop_snapshots(self, stream: str) -> None:
-        """Delete the stored snapshots of ``stream``, because they contain data of deleted events.
+    async def _drop_copies(self, stream: str) -> None:
+        """Delete the snapshots of ``stream``, and warn of other copies of its deleted events.
 
         Correct states do not depend on this: a snapshot is checked against its stream before use.
         """
-        self._cache.drop_span(stream_key(stream))
+        self._cache.drop(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
                 await self._snapshots.drop(stream_key(stream))
+        if self._find_copies is not None:
+            with self._cache.dropping("dead_letters_not_searched"):
+                for message in await self._find_copies(stream_key(stream)):
+                    warn_of_loss(message, may_raise=False)
 
     def _opener(self, allow_follower: bool) -> AsyncOpenReader:
         if allow_follower and self._open_at_follower is not None:
@@ -394,7 +417,7 @@ class AsyncEventStore:
     ) -> AsyncIterator[Sequence[Event]]:
         start = argument(start)
         if isinstance(start, datetime):
-            offset = await self._log.offset_for_time(time_bound(start, reverse=reverse))
+            offset = await self._position_at(start, reverse=reverse)
             start = await self._log.version_at(key, offset)
             if reverse:
                 start -= 1  # the last event before that offset
@@ -444,7 +467,7 @@ class AsyncEventStore:
         start = argument(start)
         whole = await self._log._open_reader("earliest")
         if isinstance(start, datetime):
-            end = await self._log.offset_for_time(time_bound(start, reverse=True))
+            end = await self._position_at(start, reverse=True)
             return Window(whole.offset, min(end, whole.end_offset), whole.losses)
         return Window(whole.offset, end_after(start, whole.offset, whole.end_offset), whole.losses)
 

@@ -69,7 +69,13 @@ class _EventType:
     def subject_of(self, data: Any) -> str | None:
         if self.subject is None:
             return None
-        subject = data.get(self.subject) if self.cls is dict else getattr(data, self.subject)
+        try:
+            subject = data[self.subject] if self.cls is dict else getattr(data, self.subject)
+        except (KeyError, TypeError, AttributeError):
+            raise InvalidArgument(
+                f"an event of type {self.name!r} has no field {self.subject!r}, which names its "
+                "subject: add the field, or set it to None to store the event unencrypted"
+            ) from None
         return None if subject is None else str(subject)
 
 
@@ -215,8 +221,9 @@ class EventTypes(KeepsFormerNames):
         """Whether ``value`` is a ``NewEvent`` or an instance of a registered class."""
         return type(value) in self._by_class or type(value) is NewEvent
 
-    def _encode(self, name: str | None, data: Any) -> EncodedData:
+    def _encode(self, name: str | None, data: Any, subject: str | None = None) -> EncodedData:
         """Encode the data of a new event. ``name`` is its type, or None: that of its class.
+        With ``subject``, the data need not name one.
 
         Raises:
             UnknownEventType: the class, or the name, is not registered.
@@ -243,7 +250,7 @@ class EventTypes(KeepsFormerNames):
         codec_of_class = known.codec
         value = _encoded(known.name, codec_of_class, data)
         return EncodedData(
-            known.name, codec_of_class.name, known.version, value, known.subject_of(data)
+            known.name, codec_of_class.name, known.version, value, subject or known.subject_of(data)
         )
 
     def _decode(self, stored: EncodedData) -> Any:

@@ -10,6 +10,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord
+from quorumlog.types import SUBJECT as SUBJECT
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -31,7 +32,6 @@ STREAM_DELETED: Final = "quorumlog.stream-deleted"
 TYPE: Final = "type"
 CODEC: Final = "codec"
 SCHEMA: Final = "schema"
-SUBJECT: Final = "subject"
 CORRELATION_ID: Final = "correlation-id"
 CAUSATION_ID: Final = "causation-id"
 METADATA_PREFIX: Final = "meta-"

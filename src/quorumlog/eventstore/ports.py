@@ -86,6 +86,8 @@ OpenReader = Callable[[Start, bytes | None], RecordReader]
 """As :meth:`EventLog._open_reader`."""
 PermissionCheck = Callable[[], None]
 """Raises PermissionDenied. Only a log in a cluster has permissions."""
+CopyFinder = Callable[[bytes], list[str]]
+"""Returns a warning for each place that still has deleted events of this stream."""
 
 
 class EventLog(Protocol):
@@ -161,6 +163,7 @@ class AsyncRecordReader(Protocol):
 
 AsyncOpenReader = Callable[[Start, bytes | None], Awaitable[AsyncRecordReader]]
 """As :meth:`AsyncEventLog._open_reader`."""
+AsyncCopyFinder = Callable[[bytes], Awaitable[list[str]]]
 AsyncPermissionCheck = Callable[[], Awaitable[None]]
 
 

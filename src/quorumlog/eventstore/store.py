@@ -8,11 +8,7 @@ the key of that subject.
 ``opening.py`` creates the store for a directory. ``Client.event_store`` returns the subclass
 ``TopicEventStore``. Both set ``_snapshots``, the place for the stored snapshots of aggregates.
 
-``_cache`` has the recent snapshots in memory. A snapshot with a *span* is presumed to be current,
-so a command on it skips the read, and the log checks the span with the append. ``expect_change``
-and ``drop_span`` remove the spans that this store's own appends and deletions make outdated.
-``dropping`` tolerates the errors of deleting stored snapshots, for which a program may lack the
-permission.
+``_cache`` has the recent snapshots in memory.
 
 The class has the methods of ``AsyncEventStore`` (``aio.py``). Most of them are generated from that
 class, the constructor too. The methods before the comment that names ``tools/blocking.py`` are
@@ -30,17 +26,21 @@ from contextlib import suppress
 from datetime import datetime
 from itertools import islice
 from threading import Timer
+from time import time_ns
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
+from uuid import UUID
 
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
+from quorumlog.eventstore.append_times import AppendTimes
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import (
+    CopyFinder,
     EventLog,
     OpenReader,
     PermissionCheck,
@@ -49,7 +49,7 @@ from quorumlog.eventstore.ports import (
 )
 from quorumlog.eventstore.selection import EventFilter, StreamFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
-from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
+from quorumlog.eventstore.subjects import Subjects, UsedKey, names_of, ranges_from_end, used_keys
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -64,6 +64,7 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
@@ -105,7 +106,7 @@ class EventStore:
         key = stream_key(stream)
         start = argument(start)
         if isinstance(start, datetime):
-            offset = self._log.offset_for_time(time_bound(start, reverse=reverse))
+            offset = self._position_at(start, reverse=reverse)
             start = self._log.version_at(key, offset)
             if reverse:
                 start -= 1  # the last event before that offset
@@ -247,6 +248,8 @@ class EventStore:
         self._cache = SnapshotCache()
         self._snapshots: SnapshotStore | None = None
         self._check_may_erase: PermissionCheck | None = None
+        self._find_copies: CopyFinder | None = None
+        self._append_times = AppendTimes()
         self._has_subject_keys = subject_keys is not None
 
     def append(
@@ -309,14 +312,21 @@ class EventStore:
 
     def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
         """Encrypt and append ``records``. The commands of aggregates also append through this."""
-        self._cache.expect_change(records)
+        began_ns = time_ns()
         if subjects_of(records):
             self._check_keys()
             records = self._subjects.encrypted(records)
         try:
-            return self._log._append_events(records, expected)
+            receipt = self._log._append_events(records, expected)
         except ConditionFailed as error:
             raise conflict_of(error) from None
+        self._append_times.add(began_ns, receipt)
+        return receipt
+
+    def _position_at(self, time: datetime, *, reverse: bool) -> int:
+        """The position at which a read from ``time`` begins, or before which a reverse one does."""
+        position = self._log.offset_for_time(time_bound(time, reverse=reverse))
+        return min([position, *self._append_times.positions_after(time)])
 
     def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
@@ -333,7 +343,7 @@ class EventStore:
         cls: type[S],
         fold: Callable[[S, Event], S | None],
         *,
-        version: int = 1,
+        version: int | None = None,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
     ) -> "Aggregates[S]":
@@ -342,8 +352,9 @@ class EventStore:
         Args:
             cls: ``cls()`` is the state before the first event.
             fold: gets the state and an event. It changes the state, or returns a new one.
-            version: increase it to drop the snapshots. A change of the code of ``cls``, ``fold`` or
-                the event classes drops them too, but not one of a library or a file that they use.
+            version: increase it whenever the same events give another state, to drop the snapshots.
+                Most changes of your own code drop them too. Without it, code that cannot be
+                followed, such as an import in ``fold``, gives a warning and no stored snapshots.
             snapshot_every: store a snapshot after this number of events. None: keep snapshots only
                 in memory.
             max_attempts: how often a command is tried while other writers are faster.
@@ -367,7 +378,7 @@ class EventStore:
         still return the deleted events until compaction removes them.
         """
         self._log.truncate_key(stream_key(stream), before_version)
-        self._drop_snapshots(stream)
+        self._drop_copies(stream)
 
     def delete(self, stream: str, *, expected: Expected = None) -> bool:
         """Delete a stream, and return whether it existed.
@@ -385,12 +396,12 @@ class EventStore:
             if expected is not None:
                 raise conflict_of(error) from None
             # The stream does not exist. An interrupted deletion may have left its snapshots.
-            self._drop_snapshots(stream)
+            self._drop_copies(stream)
             return False
-        self._drop_snapshots(stream)
+        self._drop_copies(stream)
         return True
 
-    def forget(self, subject: str) -> bool:
+    def forget(self, subject: str | UUID | int) -> bool:
         """Delete the key of a subject, and return whether there was one.
 
         From now on, the data of all events with this subject is lost, also in backups. The events
@@ -403,8 +414,12 @@ class EventStore:
         if self._check_may_erase is not None:
             self._check_may_erase()
         self._check_keys()
-        self._cache.forget(subject)
-        return self._subjects.forget(subject)
+        had_key = False
+        for name in names_of(subject):
+            self._cache.forget(name)
+            if self._subjects.forget(name):
+                had_key = True
+        return had_key
 
     def forget_lost_keys(self) -> int:
         """Let all events whose keys the key file does not know count as erased.
@@ -427,15 +442,19 @@ class EventStore:
             if self._has_subject_keys:
                 self._subjects.close()
 
-    def _drop_snapshots(self, stream: str) -> None:
-        """Delete the stored snapshots of ``stream``, because they contain data of deleted events.
+    def _drop_copies(self, stream: str) -> None:
+        """Delete the snapshots of ``stream``, and warn of other copies of its deleted events.
 
         Correct states do not depend on this: a snapshot is checked against its stream before use.
         """
-        self._cache.drop_span(stream_key(stream))
+        self._cache.drop(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
                 self._snapshots.drop(stream_key(stream))
+        if self._find_copies is not None:
+            with self._cache.dropping("dead_letters_not_searched"):
+                for message in self._find_copies(stream_key(stream)):
+                    warn_of_loss(message, may_raise=False)
 
     def _opener(self, allow_follower: bool) -> OpenReader:
         if allow_follower and self._open_at_follower is not None:
@@ -449,7 +468,7 @@ class EventStore:
         start = argument(start)
         whole = self._log._open_reader("earliest")
         if isinstance(start, datetime):
-            end = self._log.offset_for_time(time_bound(start, reverse=True))
+            end = self._position_at(start, reverse=True)
             return Window(whole.offset, min(end, whole.end_offset), whole.losses)
         return Window(whole.offset, end_after(start, whole.offset, whole.end_offset), whole.losses)
 

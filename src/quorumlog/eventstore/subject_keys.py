@@ -12,7 +12,7 @@ the id is either recorded as forgotten, and the event is erased, or the key is *
 import os
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
@@ -42,6 +42,8 @@ _SCHEMA: Final = (
     # Not ``user_version``, because the file may also have tables of the program.
     "CREATE TABLE subject_keys_format (format INTEGER NOT NULL, was_used INTEGER NOT NULL)",
 )
+
+_SUBJECTS_PER_QUERY: Final = 500
 
 _CHANGE_COUNTER: Final = slice(24, 28)
 """The number of transactions in the header of a SQLite file."""
@@ -83,7 +85,8 @@ class SubjectKeys(Protocol):
     be read in them.
 
     A store should also have the method :meth:`SqliteSubjectKeys.forgotten`. Without it, every key
-    that is not found counts as forgotten.
+    that is not found counts as forgotten. Without :meth:`SqliteSubjectKeys.forgotten_count`, each
+    command of an aggregate looks up all subjects of its stream.
     """
 
     def find(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
@@ -182,14 +185,16 @@ class SqliteSubjectKeys:
             return int.from_bytes(file.read(_CHANGE_COUNTER.stop)[_CHANGE_COUNTER]) > 1
 
     def find(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
+        names = list(subjects)
+        found = {}
         with self._errors():
-            found = {
-                subject: self._connection.execute(
-                    "SELECT id, secret FROM subject_keys WHERE subject = ?", (subject,)
-                ).fetchone()
-                for subject in subjects
-            }
-        return {subject: SubjectKey(*row) for subject, row in found.items() if row}
+            for start in range(0, len(names), _SUBJECTS_PER_QUERY):
+                some = names[start : start + _SUBJECTS_PER_QUERY]
+                marks = ",".join("?" * len(some))
+                query = f"SELECT subject, id, secret FROM subject_keys WHERE subject IN ({marks})"
+                for subject, key_id, secret in self._connection.execute(query, some).fetchall():
+                    found[subject] = SubjectKey(key_id, secret)
+        return found
 
     def create(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
         found = self.find(subjects)
@@ -206,6 +211,12 @@ class SqliteSubjectKeys:
 
     def forget(self, subject: str) -> bool:
         with self._errors(), self._connection:
+            # A key that was put back is recorded already, but `forgotten_count` has to increase.
+            self._connection.execute(
+                "INSERT INTO subject_keys_forgotten SELECT randomblob(16) "
+                "FROM subject_keys JOIN subject_keys_forgotten USING (id) WHERE subject = ?",
+                (subject,),
+            )
             deleted = self._connection.execute(
                 "DELETE FROM subject_keys WHERE subject = ?", (subject,)
             )
@@ -218,6 +229,15 @@ class SqliteSubjectKeys:
             if not self._has_table("subject_keys_forgotten"):
                 return set()
             return {each for each in ids if self._connection.execute(query, (each,)).fetchall()}
+
+    def forgotten_count(self) -> int | None:
+        """A number that increases whenever any process deletes a key. None: it is not known."""
+        query = "SELECT count(*) FROM subject_keys_forgotten"
+        with self._errors():
+            if not self._has_table("subject_keys_forgotten"):
+                return None
+            [(count,)] = self._connection.execute(query).fetchall()
+            return int(count)
 
     def close(self) -> None:
         close_safely(self._close)
@@ -243,6 +263,21 @@ def key_file_path(path: PathArgument) -> str:
     """The real path for the argument ``subject_keys``. Raises ConfigError."""
     refuse_connection_string("subject_keys", path, "a path, or your own class for SubjectKeys")
     return real_path("subject_keys", path)
+
+
+def is_key_file(path: str) -> bool:
+    """Whether the file with this absolute path has subject keys. Locks and changes nothing."""
+    from pathlib import Path
+
+    # Only SQLite may open it, see `_opening`.
+    try:
+        with closing(
+            sqlite3.connect(f"{Path(path).as_uri()}?mode=ro&immutable=1", uri=True)
+        ) as file:
+            file.execute("SELECT subject, id, secret FROM subject_keys LIMIT 0")
+    except sqlite3.Error:
+        return False
+    return True
 
 
 def _new_id() -> bytes:

@@ -63,6 +63,14 @@ def used_keys(records: Iterable[VersionedRecord]) -> list[UsedKey]:
     ]
 
 
+def names_of(subject: object) -> set[str]:
+    """The names under which events can have ``subject``. An event type takes ``str`` of its field,
+    and a ``NewEvent`` the text itself. These differ for a member of ``class Kind(str, Enum)``."""
+    if isinstance(subject, str):
+        return {str(subject), str.__str__(subject)}
+    return set() if subject is None else {str(subject)}
+
+
 def ranges_from_end(start: int, end: int, losses: Sequence[range]) -> Iterator[tuple[int, int]]:
     """Growing ranges of positions that cover ``[start, end)`` except ``losses``, newest first."""
     from quorumlog.eventstore.lost_history import last_positions
@@ -126,6 +134,11 @@ class Subjects:
 
     def forget(self, subject: str) -> bool:
         return self._keys.forget(subject)
+
+    def forgotten_count(self) -> int | None:
+        """A number that changes when a key is deleted. None: the store for keys has none."""
+        count = getattr(self._keys, "forgotten_count", None)
+        return count() if callable(count) else None
 
     def forget_lost(self, used: Collection[UsedKey]) -> int:
         """Let the unknown ones of ``used`` count as forgotten, and return their number."""

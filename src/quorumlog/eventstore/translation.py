@@ -80,7 +80,9 @@ def time_bound(time: datetime, *, reverse: bool) -> int:
 
     A reverse read includes the events of ``time`` itself, so its limit is one millisecond later.
     """
-    return time_in_ms(time) + reverse
+    if reverse:
+        return time_in_ms(time.replace(microsecond=time.microsecond // 1000 * 1000)) + 1
+    return time_in_ms(time)
 
 
 def new_records(
@@ -104,7 +106,7 @@ def new_records(
         headers = {RECORD_ID: b"", TYPE: b"", CODEC: b"", **shared}
         timestamp = None
         if isinstance(event, NewEvent):
-            data = types._encode(event.type, event.data)
+            data = types._encode(event.type, event.data, event.subject)
             if not isinstance(event.id, UUID):
                 raise _wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes

@@ -1,7 +1,7 @@
 """What the exception of a handler says about its record, and how it is described."""
 
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from quorumlog.errors import (
     AssignmentLost,
@@ -17,6 +17,7 @@ from quorumlog.errors import (
     UnreviewedLoss,
 )
 from quorumlog.runtime.logger import error_text, text_of
+from quorumlog.types import RECORD_ID, SUBJECT
 
 
 class Rejection(Exception):
@@ -78,10 +79,18 @@ def _client_errors(error: BaseException) -> Iterator[QuorumlogError]:
             pending.append(cause)
 
 
-def reason_of(error: BaseException) -> str:
-    """The reason in a dead letter."""
+def reason_of(error: BaseException, headers: Mapping[str, object]) -> str:
+    """The reason in the dead letter of a record with ``headers``."""
     error = unwrapped(error)
-    return text_of(error) if isinstance(error, Rejection) else with_message(error)
+    if isinstance(error, Rejection):
+        return text_of(error)
+    return type(error).__name__ if is_personal(headers) else with_message(error)
+
+
+def is_personal(headers: Mapping[str, object]) -> bool:
+    """Whether the record is an event with a subject. The message of an exception may quote its
+    data, and would still be readable after the subject is forgotten."""
+    return SUBJECT in headers and RECORD_ID in headers
 
 
 def with_message(error: BaseException) -> str:

@@ -36,9 +36,10 @@ from quorumlog.projections.progress import Progress, RunnerState, Waiters
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.running_lock import LockLost, TransactionRemains, new_owner
 from quorumlog.projections.session import PositionMoved, Session
+from quorumlog.projections.stored_state import failure_text
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
 from quorumlog.runtime.backoff import delay_after
-from quorumlog.runtime.logger import error_text, get_logger, text_of
+from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.unpatched import Empty, SimpleQueue
 from quorumlog.scalars import convert_fields
 
@@ -396,7 +397,7 @@ class ProjectionLoop:
             self._sleep_with_lock(session, delay_after(attempts, _FIRST_DELAY_S, _MAX_DELAY_S))
             return False
         if not self._options.set_aside:
-            cause = f"{type(error).__name__}: {text_of(error)}"
+            cause = failure_text(error, event)
             raise ProjectionFailed(name, event.position, event.type, cause) from error
         with self._reopening():
             session.set_aside(event, error, attempts)

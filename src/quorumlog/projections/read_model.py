@@ -88,7 +88,7 @@ class ReadModel:
         except Exception as error:
             if failure_code(error, outer) is None:
                 with self._transaction():
-                    self._state.failed_again(version, event.position, error)
+                    self._state.failed_again(version, event, error)
             raise
 
     def delete_failed(self, position: int) -> None:

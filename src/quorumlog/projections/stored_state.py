@@ -62,7 +62,7 @@ class FailedEvent(NamedTuple):
     """An event that was set aside because its handler failed.
 
     Attributes:
-        error: the type and text of the last exception.
+        error: the type and text of the last exception. Only its type if the event has a subject.
         attempts: how often the handler was called.
     """
 
@@ -246,7 +246,7 @@ class StoredState:
             event.position,
             _storable(event.stream),
             _storable(event.type),
-            _description(error),
+            _description(error, event),
             attempts,
         )
 
@@ -259,14 +259,14 @@ class StoredState:
         )
         return [FailedEvent(*row) for row in rows]
 
-    def failed_again(self, version: int, position: int, error: BaseException) -> None:
+    def failed_again(self, version: int, event: Event, error: BaseException) -> None:
         self._database.execute(
             "UPDATE quorumlog_failed_events SET error = ?, attempts = attempts + 1 "
             "WHERE name = ? AND version = ? AND position = ?",
-            _description(error),
+            _description(error, event),
             self._name,
             version,
-            position,
+            event.position,
         )
 
     def delete_failed(self, version: int, position: int) -> bool:
@@ -282,8 +282,14 @@ def _stored_names(version: StoredVersion) -> list[str]:
     return [stored for _, stored in version.tables]
 
 
-def _description(error: BaseException) -> str:
-    return _storable(f"{type(error).__name__}: {text_of(error)}")[:_MAX_ERROR_CHARACTERS]
+def failure_text(error: BaseException, event: Event) -> str:
+    """Describe a handler's error, without a message that would outlast the event's erasure."""
+    name = type(error).__name__
+    return f"{name}: {text_of(error)}" if event.subject is None else name
+
+
+def _description(error: BaseException, event: Event) -> str:
+    return _storable(failure_text(error, event))[:_MAX_ERROR_CHARACTERS]
 
 
 def _storable(text: str) -> str:

@@ -25,6 +25,7 @@ from quorumlog.backups.cluster.restoring.point import Point
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.taking.backup import Options, copy_cluster
 from quorumlog.backups.restore import RestoredNode
+from quorumlog.backups.subject_key_files import omitted_key_files
 from quorumlog.client.client import AsyncClient
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
@@ -32,6 +33,7 @@ from quorumlog.errors import ConfigError, OwnedByNode, Unavailable, UnusableDire
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.net.buckets.folder import FolderBucket
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import (
@@ -64,6 +66,8 @@ async def back_up_to_directory(
     with closing(ThreadExecutor(_THREADS)) as executor, typed_errors(path):
         ring = await executor.run(partial(key_files, key_path))
         _check_can_copy(calls, ring)
+        for message in await executor.run(partial(omitted_key_files, *sources)):
+            warn_of_loss(message, may_raise=False)
         # The executor creates the copy even if this task is cancelled meanwhile. `finish` waits for
         # that, and puts the copy into this list, so that its lock is released.
         begun: list[_Copy] = []

@@ -124,8 +124,11 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
 
 def _back_up_log(context: CliContext, source: str, target: str, keys: str | None) -> bool:
     """As :func:`_back_up_node`. The log may be one replica of a node."""
+    from quorumlog.backups.subject_key_files import omitted_key_files
     from quorumlog.embedded.backup import backup as back_up
 
+    for message in omitted_key_files(source):
+        print_note(message, context.json)
     copied = back_up(source, target, keys=keys)
     if context.json:
         print_json({"backup": target, **asdict(copied), "complete": not copied.left_out})

@@ -295,11 +295,15 @@ def cluster_backup(
     without a leader fails the backup.
     """
     from quorumlog.backups.cluster.taking.backup import Options
+    from quorumlog.backups.subject_key_files import omitted_key_files
 
     if max_age_s is None:
         max_age_s = 3 * every_s if every_s else _DEFAULT_MAX_AGE_S
     ring = _active_keys(keys)
-    _prepare_folder(location, chosen_directories(context))
+    directories = chosen_directories(context)
+    _prepare_folder(location, directories)
+    for message in omitted_key_files(*directories):
+        print_note(message, context.json)
 
     async def main() -> bool:
         with _opened(location, context.timeout_s) as archive, _buckets() as buckets:

@@ -216,7 +216,7 @@ class Client(Coordinator):
         from quorumlog.client.blocking.topic_store import TopicEventStore
         from quorumlog.eventstore.subjects import opened_keys
 
-        return TopicEventStore(
+        store = TopicEventStore(
             self._topic_log(topic, fencing_token),
             types,
             opened_keys(subject_keys),
@@ -224,6 +224,11 @@ class Client(Coordinator):
             partial(self.queue, topic),
             partial(self.group_consumer, topic),
         )
+        store._find_copies = partial(self._find_event_copies, topic)
+        return store
+
+    def _find_event_copies(self, topic: str, stream: bytes) -> list[str]:
+        return self._background.run(self._client._find_event_copies(topic, stream))
 
     def _topic_snapshots(self, topic: str) -> "TopicSnapshots":
         from quorumlog.client.blocking.topic_log import TopicSnapshots

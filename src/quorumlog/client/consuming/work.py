@@ -96,7 +96,7 @@ class TopicSource(Source):
             headers.ORIGIN_OFFSET: stored.offset,
             headers.ORIGIN_TIMESTAMP_MS: stored.timestamp_ms,
             headers.ATTEMPTS: attempts,
-            headers.REASON: reason_of(error)[:MAX_REASON_BYTES],
+            headers.REASON: reason_of(error, stored.headers)[:MAX_REASON_BYTES],
         }
         encoded = {name: str(value).encode(errors="replace") for name, value in added.items()}
         await cast("Producer[bytes]", self._producer).send(

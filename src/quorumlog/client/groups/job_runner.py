@@ -32,7 +32,7 @@ from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.handlers.failures import is_after_loss, unwrapped, with_message
+from quorumlog.handlers.failures import is_after_loss, is_personal, reason_of, unwrapped
 from quorumlog.handlers.options import HANDLER, WorkOptions
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger, text_of
@@ -231,9 +231,9 @@ class JobRunner(Generic[J]):
         # ordinary.
         if isinstance(error, UndecodableValue) and error.record is job.record:
             return rejected(str(error))
-        reason = with_message(error)
+        reason = reason_of(error, job.headers)
         if is_late:
             reason = f"the handler has not ended within {options.timeout_s:g} s"
-        elif isinstance(error, SystemExit):
+        elif isinstance(error, SystemExit) and not is_personal(job.headers):
             reason = f"RuntimeError: the handler has called sys.exit({text_of(error)})"
         return released(options.delay_s(job.attempt, self._rng), reason)

@@ -62,7 +62,8 @@ class Aggregates(Generic[S]):
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
-                the state.
+                the state, and must not consume or change anything else.
+            arguments: for a retry, iterators among them are buffered, and files are rewound.
             expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
                 Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
@@ -72,7 +73,7 @@ class Aggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or in one that has consumed an input of ``decide``, such as a file.
+                all attempts, or an argument is a file that cannot be rewound for a retry.
                 Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
@@ -120,7 +121,8 @@ class AsyncAggregates(Generic[S]):
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
-                the state.
+                the state, and must not consume or change anything else.
+            arguments: for a retry, iterators among them are buffered, and files are rewound.
             expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
                 Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
@@ -130,7 +132,7 @@ class AsyncAggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or in one that has consumed an input of ``decide``, such as a file.
+                all attempts, or an argument is a file that cannot be rewound for a retry.
                 Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.

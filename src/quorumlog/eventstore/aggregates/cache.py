@@ -1,8 +1,7 @@
 """Keeps the recent snapshots of one event store in memory, for all of its aggregates.
 
 A *snapshot* is the state of a stream after some event. With one in memory, a command only reads the
-later events. It reads nothing if the snapshot has a *span*: the condition that the stream is still
-as this store left it, which the log checks with the append.
+later events.
 
 *Stored* snapshots are in files or in a topic. They only save time, so their failures must not fail
 a command. This module also logs these failures, and pauses their use after a timeout.
@@ -13,7 +12,7 @@ Deleting that key erases the data, so no snapshot may keep it.
 """
 
 from collections import OrderedDict
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from threading import Lock
 from time import monotonic
@@ -24,7 +23,6 @@ from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import KeySpan, RecordData
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.snapshots import Snapshot
@@ -62,8 +60,6 @@ class SnapshotCache:
 
     def __init__(self) -> None:
         self._snapshots: OrderedDict[CacheKey, Snapshot] = OrderedDict()
-        self._spans: dict[bytes, KeySpan] = {}
-        """For each stream, the span of the snapshot that has the last write of this store."""
         self._size_bytes = 0
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._paused_until_s = 0.0
@@ -74,7 +70,6 @@ class SnapshotCache:
 
     def put(self, key: CacheKey, snapshot: "Snapshot | None") -> None:
         """Replace the snapshot for ``key``. None only removes the old snapshot."""
-        stream, _ = key
         with _lock:
             snapshots = self._snapshots
             if key in snapshots:
@@ -82,37 +77,20 @@ class SnapshotCache:
             if snapshot is not None:
                 snapshots[key] = snapshot
                 self._size_bytes += snapshot.state.size_bytes
-                if snapshot.span is not None:
-                    self._spans[stream] = snapshot.span
             while len(snapshots) > MAX_SNAPSHOTS or self._size_bytes > MAX_BYTES:
                 self._remove(next(iter(snapshots)))
 
-    def span_of(self, stream: bytes) -> KeySpan | None:
-        """Return the span after the last command on ``stream``. None: no snapshot has one, or this
-        store has changed the stream in another way since.
-
-        The caller relies on the span of a snapshot only if it is this very object. Several
-        aggregates can have snapshots of one stream, and only one of them has the last write.
-        """
-        return self._spans.get(stream)
-
     def _remove(self, key: CacheKey) -> None:
-        stream, _ = key
         # No call before the size is updated, because a signal handler could raise in it.
         removed = self._snapshots[key]
         del self._snapshots[key]
         self._size_bytes -= removed.state.size_bytes
-        if self._spans.get(stream) is removed.span:
-            self._spans.pop(stream, None)
 
-    def expect_change(self, records: Iterable[RecordData]) -> None:
-        """Drop the spans that the append of ``records`` is about to make outdated."""
-        for record in records:
-            self._spans.pop(record.key or b"", None)
-
-    def drop_span(self, stream: bytes) -> None:
-        """Call this when the store has deleted events of ``stream``."""
-        self._spans.pop(stream, None)
+    def drop(self, stream: bytes) -> None:
+        """Drop the snapshots of ``stream``, because they contain data of deleted events."""
+        with _lock:
+            for key in [key for key in self._snapshots if key[0] == stream]:
+                self._remove(key)
 
     def forget(self, subject: str) -> None:
         """Drop the snapshots that contain data of ``subject``, whose key is being deleted."""
@@ -147,10 +125,10 @@ class SnapshotCache:
             _log.warning(event, error=error_text(error))
 
     @contextmanager
-    def dropping(self) -> Iterator[None]:
-        """Tolerate the errors of a block that deletes stored snapshots.
+    def dropping(self, event: str = "snapshot_not_deleted") -> Iterator[None]:
+        """Tolerate the errors of a block that looks for the copies of deleted events.
 
         A missing permission is not even logged: a program without aggregates needs none.
         """
-        with self.tolerating("snapshot_not_deleted"), suppress(PermissionDenied):
+        with self.tolerating(event), suppress(PermissionDenied):
             yield

@@ -1,29 +1,21 @@
 """Runs the commands of aggregates, for ``Aggregates.execute`` and its twin for asyncio.
 
 A *command* calls the program's ``decide`` function with the state of a stream, and appends the
-events that it returns. The usual way has three steps:
+events that it returns:
 
 1. Read the present state (``states.py``).
 2. Decide, and try the fold on the new events.
 3. Append them on the condition that the stream still has the version of step 1. After a conflict,
    wait a moment, and begin again.
 
-If this store has made the last change of the stream, a command skips step 1. It *presumes* that the
-state in memory is the present one, and lets the log check that with the append. Only a successful
-append confirms a presumed state. After any other outcome, also an error of ``decide``, the command
-takes the usual way. So it presumes only if ``decide`` cannot consume its inputs
-(``inputs.py``).
-
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
 
 With an *expected version*, a state of another version gives a conflict in place of a decision. Like
-any error of a decision, it counts only after a read, and not for a repeated command.
+any error of a decision, it does not count for a repeated command.
 
 The *fold* is the program's function that applies one event to a state. A ``Snapshot`` is a state
-with the last record that it includes. A ``KeySpan`` is the condition of a presumed append: the
-stream still has the same first and last record. A version would not show that old events were
-deleted.
+with the last record that it includes.
 
 The store for threads uses these coroutines too. Each call that can wait goes through
 ``self._calls``, which blocks in a thread, so that no event loop is needed (``calls.py``).
@@ -35,18 +27,18 @@ from dataclasses import replace
 from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import Any, Final, Generic
 from uuid import UUID
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     FailedVersion,
-    InvalidArgument,
     OutcomeUnknown,
     RecordIdReused,
     Unavailable,
     WrongExpectedVersion,
 )
+from quorumlog.eventstore.aggregates.inputs import Inputs
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
@@ -70,14 +62,10 @@ from quorumlog.types import (
     MAX_VERSION,
     PRESENT,
     Expectation,
-    KeySpan,
     KeyState,
     Receipt,
     RecordData,
 )
-
-if TYPE_CHECKING:
-    from quorumlog.eventstore.aggregates.inputs import Inputs
 
 _FIRST_DELAY_S: Final = 0.002
 _MAX_DELAY_S: Final = 0.2
@@ -190,7 +178,7 @@ class Engine(Generic[S]):
         store: Store,
         cls: type[S],
         fold: Callable[[S, Event], S | None],
-        version: int,
+        version: int | None,
         snapshot_every: int | None,
         max_attempts: int,
     ) -> None:
@@ -206,71 +194,9 @@ class Engine(Generic[S]):
         return self._aggregate(await self._states.past(key, as_of))
 
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
-        """Run ``command``: first on a presumed state if there is one, and then after a read."""
-        cached = self._states.cached(key)
-        presumed = None
-        # A wrong presumption takes an attempt, and one must remain for the present state.
-        if cached is not None and self._max_attempts > 1:
-            span = await self._states.presumed_span(key, cached)
-            if span is not None:
-                presumed = self._decide_presumed(command, cached)
-            if span is not None and presumed is not None:
-                result = await self._append_presumed(key, command, presumed, span)
-                if result is not None:
-                    return result
-        return await self._execute_after_reading(key, command, cached, presumed)
-
-    def _decide_presumed(self, command: Command, cached: Snapshot) -> _Decision | None:
-        """Return a decision that has left the inputs of ``command`` as they were, or None."""
-        from quorumlog.eventstore.aggregates.inputs import spare_arguments
-
-        spare = spare_arguments(command.decide, command.arguments)
-        if spare is None:
-            return None
-        decision = self._decide(command, spare, cached)
-        # If it has changed the copy, the caller expects that change in its own objects.
-        return decision if spare == command.arguments else None
-
-    async def _append_presumed(
-        self, key: bytes, command: Command, decision: _Decision, span: KeySpan
-    ) -> Aggregate[S] | None:
-        """Append the events of ``decision`` if ``span`` confirms the state on which it was made.
-
-        Returns None if nothing was appended. Then the caller has to read the state.
-        """
-        # A log checks ids before conditions. If the program has chosen them, an outdated decision
-        # could pass for a repetition. With the id of a command, every decision is a repetition.
-        if not decision.records or (decision.has_chosen_ids and command.id is None):
-            return None
-        try:
-            receipt = await self._append(key, decision.records, span)
-        except (WrongExpectedVersion, InvalidArgument):
-            return None
-        return await self._result(key, command, decision, receipt, is_only_writer=True)
-
-    async def _execute_after_reading(
-        self, key: bytes, command: Command, cached: Snapshot | None, presumed: _Decision | None
-    ) -> Aggregate[S]:
-        """Read, decide and append, until there is no conflict or no attempt is left.
-
-        Args:
-            cached: the snapshot that was in memory when the command began.
-            presumed: the decision on ``cached``, if one was made. It is used again if the read
-                shows that the state was right, so that ``decide`` does not run twice.
-        """
-        from quorumlog.eventstore.aggregates.inputs import Inputs
-
-        base = await self._states.current(key)
-        is_unchanged = cached is not None and base is not None and base.state is cached.state
-        # With other writers, a presumed state would mostly be wrong, and only cost a request.
-        is_only_writer = cached is None or is_unchanged
-        inputs = Inputs(command.decide, command.arguments)
-        if presumed is not None and is_unchanged:
-            decision = replace(presumed, base=base)
-            attempts = 1
-        else:
-            decision = self._decide(command, inputs.arguments(), base)
-            attempts = 1 if presumed is None else 2
+        """Read, decide and append, until there is no conflict or no attempt is left."""
+        inputs = Inputs(command.arguments)
+        decision = self._decide(command, inputs.arguments(), await self._states.current(key))
         conflicts = 0
         while decision.records:
             try:
@@ -283,18 +209,14 @@ class Engine(Generic[S]):
             except WrongExpectedVersion as conflict:
                 # Only this error proves that nothing was appended, or will be.
                 conflicts += 1
-                if attempts >= self._max_attempts or command.expected not in (None, PRESENT):
+                if conflicts >= self._max_attempts or command.expected not in (None, PRESENT):
                     raise
-                self._check_inputs(command, inputs, decision, conflict)
+                inputs.rewind(conflict)
             else:
-                return await self._result(
-                    key, command, decision, receipt, is_only_writer=is_only_writer
-                )
+                return await self._result(key, command, decision, receipt)
             delay_s = delay_after(conflicts, _FIRST_DELAY_S, _MAX_DELAY_S)
             await self._calls.sleep(SystemRandom().uniform(0, delay_s))
             decision = self._decide(command, inputs.arguments(), await self._states.current(key))
-            attempts += 1
-            is_only_writer = False
         # The command may fail, or do nothing, only because the state has its events already.
         if repeated := await self._repeated(key, command):
             return repeated
@@ -302,45 +224,11 @@ class Engine(Generic[S]):
             raise decision.error
         return self._aggregate(decision.base)
 
-    def _check_inputs(
-        self,
-        command: Command,
-        inputs: "Inputs",
-        decision: _Decision,
-        conflict: WrongExpectedVersion,
-    ) -> None:
-        """Raise ``conflict`` if ``decision`` has consumed an input that a retry would need.
-
-        An iterator does not tell whether it was used. But then the same state gives other events.
-        If they are complete, the input may be a generator of ids, and the retry only warns.
-        """
-        consumable = inputs.consumable()
-        if consumable is None:
-            return
-        again = self._decide(command, inputs.arguments(), decision.base)
-        before, after = ([each.value or b"" for each in it.records] for it in (decision, again))
-        if after == before:
-            return
-        remedy = "read the input into a list before `execute`, and do not change it in the decision"
-        is_finite = hasattr(consumable, "__len__") or hasattr(consumable, "__length_hint__")
-        if is_finite or len(after) < len(before) or sum(map(len, after)) < sum(map(len, before)):
-            conflict.args = (
-                f"{conflict}. The command is not retried, because its decision has consumed an "
-                f"input ({consumable.__name__}): {remedy}",
-            )
-            raise conflict from again.error
-        from quorumlog.program_warnings import warn_of_argument
-
-        warn_of_argument(
-            f"a command is retried after a conflict, and skips what its decision has taken from an "
-            f"input ({consumable.__name__}). If each item counts, {remedy}"
-        )
-
     def _decide(
         self, command: Command, arguments: tuple[object, ...], base: Snapshot | None
     ) -> _Decision:
         """Call ``decide`` on a copy of ``base``. An error is returned as a part of the decision,
-        because it counts only if ``base`` is the present state.
+        because it does not count for a repeated command.
 
         The new events are folded before they are appended, because a stored event that the fold
         refuses would block its stream for ever.
@@ -373,16 +261,9 @@ class Engine(Generic[S]):
         return decision
 
     async def _result(
-        self,
-        key: bytes,
-        command: Command,
-        decision: _Decision,
-        receipt: Receipt,
-        *,
-        is_only_writer: bool,
+        self, key: bytes, command: Command, decision: _Decision, receipt: Receipt
     ) -> Aggregate[S]:
-        """The result of a command whose events the log has accepted. With ``is_only_writer``, the
-        next command on this stream may presume the state."""
+        """The result of a command whose events the log has accepted."""
         appended = AppendedEvents(*receipt.appended)
         # With fresh random ids, a duplicate can only be from an attempt of this call whose response
         # was lost.
@@ -393,9 +274,7 @@ class Engine(Generic[S]):
             if appended.is_duplicate:
                 after = await self._states.current(key)
             else:
-                after = await self._states.after_append(
-                    key, decision.base, receipt, is_only_writer=is_only_writer
-                )
+                after = await self._states.after_append(key, decision.base, receipt)
             return self._aggregate(after, appended)
         except Exception as error:
             # The command has succeeded. After an error, the program might send it again.

@@ -8,6 +8,7 @@ change gives a wrong state. So in doubt, a value counts.
 The hash follows classes to their bases, fields and methods, and functions to their bytecode and the
 constants, functions and classes that they name. It does so only in the program's *own* modules.
 Installed libraries count only by their names. File names, line numbers and comments do not count.
+Code that is chosen at run time is not followed, but reported as a *blind spot*.
 
 ``SnapshotCodec`` (``snapshots.py``) computes it in the user's process, when stored snapshots are
 first needed. The *roots* are the aggregate's class, its function that applies an event, its
@@ -28,6 +29,8 @@ from re import Pattern
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, NoneType
 from typing import Any, Final, NamedTuple, cast, get_args, get_origin, get_type_hints
 from uuid import UUID
+
+from quorumlog.eventstore.aggregates.dynamic_code import dynamic_steps
 
 _CONSTANTS: Final = (NoneType, Number, str, bytes, date, time, timedelta, UUID, Pattern, range)
 _COMMON_CONSTANTS: Final = frozenset((NoneType, bool, int, str, bytes))
@@ -63,10 +66,12 @@ class Fingerprint(NamedTuple):
         digest: the hash.
         classes: the program's own classes that it covers, by :func:`name_of`. Only these may occur
             in a stored state.
+        blind_spot: describes a place from which it cannot follow the code, if it has met one.
     """
 
     digest: bytes
     classes: Mapping[str, type]
+    blind_spot: str | None
 
 
 def name_of(value: Any) -> str:
@@ -103,7 +108,7 @@ def fingerprint(roots: Iterable[object]) -> Fingerprint:
             waiting += parts  # this loop visits them later
             text = f"{kind.__name__}[{len(parts)}]"
         lines.append(text)
-    return Fingerprint(sha256("\n".join(lines).encode()).digest(), walk.classes)
+    return Fingerprint(sha256("\n".join(lines).encode()).digest(), walk.classes, walk.blind_spot)
 
 
 def _is_constant(kind: type) -> bool:
@@ -115,10 +120,12 @@ class _Walk:
 
     Attributes:
         classes: the program's own classes that it has met so far.
+        blind_spot: the last one that it has met.
     """
 
     def __init__(self, packages: set[str]) -> None:
         self.classes: dict[str, type] = {}
+        self.blind_spot: str | None = None
         self._packages = packages
         self._own: dict[str, bool] = {}
 
@@ -142,6 +149,8 @@ class _Walk:
 
     def _of_object(self, value: Any, kind: type) -> Iterable[object]:
         """Return the parts of an instance. Most objects of libraries have none that count."""
+        if kind is ModuleType and self._is_own(value.__name__):
+            self.blind_spot = f"the module {value.__name__} is used as a value"
         for known, names in _ATTRIBUTES:
             if issubclass(kind, known):
                 return [getattr(value, name) for name in names]
@@ -188,6 +197,8 @@ class _Walk:
                     yield cell.cell_contents
         if not is_own:
             return
+        for step in dynamic_steps(function.__code__, function.__globals__, self._is_own):
+            self.blind_spot = f"{name_of(function)} {step}"
         yield function.__code__
         # The code has only the names of the globals that it uses. For `module.NAME`, it has both
         # names apart, so each name is also looked up in the own modules that the code mentions.

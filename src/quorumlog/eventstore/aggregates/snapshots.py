@@ -32,7 +32,7 @@ from quorumlog.eventstore import encryption
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import KeySpan, VersionedRecord
+from quorumlog.types import VersionedRecord
 
 _FORMAT: Final = 1
 _CRC_BYTES: Final = 4
@@ -91,10 +91,8 @@ class Snapshot(NamedTuple):
         keys: the subject keys of its encrypted events, and whether each key existed when its
             events were folded. If not, the fold got them as erased.
         unsaved: the number of records since the stored snapshot.
-        oldest_position: the position of the oldest record of the stream, which is ``first`` or the
-            deletion before it. It is not stored: the check of a stored snapshot finds it.
-        span: set if this process has appended ``last``, and expects no other writer. It is the
-            condition under which the snapshot is still the state of the stream.
+        forgotten_count: that of the subject keys before ``keys`` were last checked. While it stays
+            the same, they need no further check. It is not stored.
     """
 
     state: FrozenState
@@ -102,8 +100,7 @@ class Snapshot(NamedTuple):
     last: Anchor
     keys: Mapping[UsedKey, bool]
     unsaved: int = 0
-    oldest_position: int = 0
-    span: KeySpan | None = None
+    forgotten_count: int | None = None
 
 
 def secrets_of(subjects: Subjects, keys: Mapping[UsedKey, bool]) -> bytes | None:
@@ -129,7 +126,7 @@ class SnapshotCodec:
         from quorumlog.eventstore.aggregates.fingerprint import fingerprint
         from quorumlog.eventstore.aggregates.state_codec import StateCodec
 
-        self._digest, classes = fingerprint(code)
+        self._digest, classes, self.blind_spot = fingerprint(code)
         self._states = StateCodec(classes)
         self._subjects = subjects
 

@@ -17,15 +17,11 @@ erasures need not find the snapshots, and the result is always that of folding a
 A *subject* is the person whose data an event has. The event is encrypted with the *subject key*,
 and is *erased* once that key is deleted, or *forgotten*. The fold then gets an erased event.
 
-A *span* lets a command skip the read before its append. It names the oldest and the newest record
-of the stream, and the append has the condition that these are unchanged. Only a snapshot after this
-store's own append has a span.
-
 Each call that can wait goes through ``self._calls`` (``calls.py``), so that these coroutines also
 serve the blocking store.
 """
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
@@ -46,14 +42,14 @@ from quorumlog.eventstore.aggregates.snapshots import (
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncSnapshotStore, EventLog, SnapshotStore
-from quorumlog.eventstore.subjects import Subjects, used_keys
-from quorumlog.eventstore.translation import events_of, is_event, stored_records, time_bound
+from quorumlog.eventstore.subjects import Subjects, UsedKey, used_keys
+from quorumlog.eventstore.translation import events_of, is_event, stored_records
+from quorumlog.program_warnings import warn_of_argument
 from quorumlog.runtime import callables, checks
 from quorumlog.scalars import argument
 from quorumlog.types import (
     MAX_VERSION,
     ExpectedVersions,
-    KeySpan,
     Receipt,
     RecordData,
     VersionedRecord,
@@ -65,6 +61,10 @@ _FOLD: Final = "the fold of an aggregate"
 
 _MAX_TAIL_RECORDS: Final = 100
 """The most records that are read before a stored snapshot is looked for."""
+
+_KEYS_PER_RECORD: Final = 8
+"""A stored snapshot lists all subject keys of its stream. With many, it is stored less often, so
+that each record pays for at most this number."""
 
 
 class Store(Protocol):
@@ -85,6 +85,8 @@ class Store(Protocol):
         self, records: list[RecordData], expected: ExpectedVersions
     ) -> Receipt | Coroutine[Any, Any, Receipt]: ...
 
+    def _position_at(self, time: datetime, *, reverse: bool) -> int | Coroutine[Any, Any, int]: ...
+
     def _events_of(
         self, records: Sequence[VersionedRecord]
     ) -> Sequence[Event] | Coroutine[Any, Any, Sequence[Event]]: ...
@@ -102,7 +104,7 @@ class States(Generic[S]):
         store: Store,
         cls: type[S],
         fold: Callable[[S, Event], S | None],
-        version: int,
+        version: int | None,
         snapshot_every: int | None,
     ) -> None:
         from quorumlog.eventstore.aggregates.fingerprint import name_of
@@ -114,7 +116,8 @@ class States(Generic[S]):
         self._cache = store._cache
         self._cls = cls
         self._fold = fold
-        self._kind = cls, fold, checks.number("version", version)
+        self._has_version = version is not None
+        self._kind = cls, fold, checks.number("version", 1 if version is None else version)
         """Aggregates with an equal value share their snapshots in memory."""
         self._stored = None if snapshot_every is None else store._snapshots
         self._snapshot_every = checks.number(
@@ -124,27 +127,9 @@ class States(Generic[S]):
         """The name of the stored snapshots. It stays when the code changes, so that a new snapshot
         replaces the outdated one."""
 
-    def cached(self, key: bytes) -> Snapshot | None:
-        """The snapshot in memory, if there is one. It may be outdated."""
-        return self._cache.get((key, self._kind))
-
-    async def presumed_span(self, key: bytes, cached: Snapshot) -> KeySpan | None:
-        """Return the condition with which an append can confirm that ``cached`` is the present
-        state.
-
-        Returns None if it probably is not. The log cannot check subject keys, so this does.
-        """
-        # They differ if this store has changed the stream since, in another way.
-        if cached.span is not self._cache.span_of(key):
-            return None
-        if cached.keys and not await self._has_same_keys(cached):
-            return None
-        return cached.span
-
     async def current(self, key: bytes) -> Snapshot | None:
-        """The state after all events of a stream. If the one in memory is still that, the result
-        has the same ``state`` object."""
-        cached = self.cached(key)
+        """The state after all events of a stream."""
+        cached = self._cache.get((key, self._kind))
         current = None if cached is None else await self._continued(key, cached)
         return await self._keep(key, current or await self._loaded(key))
 
@@ -170,17 +155,12 @@ class States(Generic[S]):
         )
 
     async def after_append(
-        self, key: bytes, base: Snapshot | None, receipt: Receipt, *, is_only_writer: bool
+        self, key: bytes, base: Snapshot | None, receipt: Receipt
     ) -> Snapshot | None:
-        """``base`` with the events that were just appended to it. Reads nothing.
-
-        Args:
-            is_only_writer: let the next command presume that nothing else has changed the stream.
-        """
+        """``base`` with the events that were just appended to it. Reads nothing."""
         position, versions, _ = receipt.appended
         records = stored_records(receipt.records, position, versions[0], receipt.timestamp_ms)
-        incarnation = receipt.incarnation if is_only_writer else 0
-        return await self._keep(key, await self._advanced(base, records, None, incarnation))
+        return await self._keep(key, await self._advanced(base, records))
 
     def copy_of(self, snapshot: Snapshot | None) -> S:
         """The state as an object that the caller may change."""
@@ -214,7 +194,7 @@ class States(Generic[S]):
         """The newest version that ``as_of`` includes. -1 for a time before the first event."""
         if isinstance(as_of, datetime):
             log = self._store._log
-            offset = await self._calls.result(log.offset_for_time(time_bound(as_of, reverse=True)))
+            offset = await self._calls.result(self._store._position_at(as_of, reverse=True))
             later: int = await self._calls.result(log.version_at(key, offset))
             return later - 1
         if type(as_of) is not int or as_of < 0:
@@ -255,12 +235,13 @@ class States(Generic[S]):
             tail: the newest records of the stream, if they were just read.
         """
         log = self._store._log
-        oldest = await self._calls.result(log._oldest(key))
-        # If the oldest record is the deletion of the stream, its events begin one version later.
-        if oldest is None or oldest.version + oldest.is_tombstone != base.first:
+        if not await self._begins_with(key, base):
             return None
-        if base.keys and not await self._has_same_keys(base):
-            return None
+        if base.keys:
+            checked = await self._calls.blocking(self._with_checked_keys, base)
+            if checked is None:
+                return None
+            base = checked
         # The page begins with the last record of the snapshot, to check that it is the same one.
         if tail and tail[0].version <= base.last.version <= tail[-1].version:
             page = [record for record in tail if record.version >= base.last.version]
@@ -270,22 +251,30 @@ class States(Generic[S]):
             page = await self._calls.page(rest)
         if not page or Anchor.of(page[0]) != base.last:
             return None
-        if base.oldest_position < oldest.offset:
-            # The snapshot was stored, or the deletion before its first event was removed since.
-            base = base._replace(oldest_position=oldest.offset)
         return await self._advanced(base, page[1:], rest)
 
-    async def _has_same_keys(self, snapshot: Snapshot) -> bool:
-        """Whether no subject key of ``snapshot`` was forgotten or restored since its fold."""
-        secrets = await self._calls.blocking(secrets_of, self._store._subjects, snapshot.keys)
-        return secrets is not None
+    async def _begins_with(self, key: bytes, snapshot: Snapshot) -> bool:
+        """Whether the stream still has the first record of ``snapshot``."""
+        oldest = await self._calls.result(self._store._log._oldest(key))
+        # If the oldest record is the deletion of the stream, its events begin one version later.
+        return oldest is not None and oldest.version + oldest.is_tombstone == snapshot.first
+
+    def _with_checked_keys(self, snapshot: Snapshot) -> Snapshot | None:
+        """Return None if a subject key was forgotten or restored since the fold. Blocks."""
+        subjects = self._store._subjects
+        # Asked first, so that a deletion during the check causes another one.
+        count = subjects.forgotten_count()
+        if count is not None and count == snapshot.forgotten_count:
+            return snapshot
+        if secrets_of(subjects, snapshot.keys) is None:
+            return None
+        return snapshot._replace(forgotten_count=count)
 
     async def _advanced(
         self,
         base: Snapshot | None,
         page: list[VersionedRecord],
         rest: object = None,
-        incarnation: int = 0,
         until: int = MAX_VERSION,
     ) -> Snapshot | None:
         """Fold further records into ``base``. Returns None if the last one deletes the stream.
@@ -293,8 +282,6 @@ class States(Generic[S]):
         Args:
             page: the next records.
             rest: the iterator of ``read_key`` with the records after ``page``, if there are any.
-            incarnation: from the receipt, if ``page`` was just appended. It identifies the run of
-                the node that has appended. Unless it is 0, the result has a span.
             until: the last version to take from ``rest``.
         """
         if not page:
@@ -303,26 +290,24 @@ class States(Generic[S]):
         last = page[0]
         if base is None:
             first = last.version
-            oldest_position = int(last.offset)
-            keys = {}
+            keys: Mapping[UsedKey, bool] = {}
             unsaved = 0
             next_version: int | None = first
         else:
             first = base.first
-            oldest_position = base.oldest_position
-            keys = dict(base.keys)
+            keys = base.keys
             unsaved = base.unsaved
             next_version = base.last.version + 1
+        new_keys: dict[UsedKey, bool] = {}
         while page:
             chosen: list[VersionedRecord] = []
             for last in page:
                 if last.version != next_version:
                     # The stream begins again: after a deletion, or a truncation during this read.
                     state = self.copy_of(None)
-                    keys = {}
+                    keys, new_keys = {}, {}
                     chosen = []
                     first = last.version
-                    oldest_position = last.offset
                 # A record without a value deletes the stream, so no version continues it.
                 next_version = None if last.value is None else last.version + 1
                 if is_event(last, self._store._types):
@@ -331,7 +316,8 @@ class States(Generic[S]):
                 events = await self._calls.result(self._store._events_of(chosen))
                 encrypted = (event for event in events if event.subject is not None)
                 for used_key, event in zip(used, encrypted, strict=True):
-                    keys.setdefault(used_key, not event.is_erased)
+                    if used_key not in keys:
+                        new_keys.setdefault(used_key, not event.is_erased)
             else:
                 events = events_of(self._store._types, chosen)
             state = self.folded(state, events)
@@ -339,17 +325,30 @@ class States(Generic[S]):
             page = [] if rest is None or last.version == until else await self._page(rest, until)
         if last.value is None:
             return None
-        span = KeySpan(oldest_position, last.offset, incarnation) if incarnation else None
-        anchor = Anchor.of(last)
-        return Snapshot(FrozenState(state), first, anchor, keys, unsaved, oldest_position, span)
+        if new_keys:
+            keys = {**keys, **new_keys}
+        count = None if base is None else base.forgotten_count
+        return Snapshot(FrozenState(state), first, Anchor.of(last), keys, unsaved, count)
 
     # -- stored snapshots ----------------------------------------------------------------------
 
     @cached_property
-    def _codec(self) -> SnapshotCodec:
-        """The codec of stored snapshots. It is made late, because it hashes the program's code."""
+    def _codec(self) -> SnapshotCodec | None:
+        """The codec of stored snapshots. It is made late, because it hashes the program's code.
+
+        None: a change of that code could go unnoticed, so stored snapshots are not used.
+        """
         code = *self._kind, *self._store._types._definitions()
-        return SnapshotCodec(code, self._store._subjects)
+        codec = SnapshotCodec(code, self._store._subjects)
+        if codec.blind_spot is None or self._has_version:
+            return codec
+        self._stored = None
+        warn_of_argument(
+            f"the aggregates of {self._cls.__name__} replay their streams without stored "
+            f"snapshots, because a change of their code could go unnoticed: {codec.blind_spot}. "
+            "Pass `version=` to `aggregates`, and increase it whenever the fold changes"
+        )
+        return None
 
     async def _read_stored(self, key: bytes) -> Snapshot | None:
         # Stored snapshots only save time. So `tolerating` does not let their errors fail a load,
@@ -357,6 +356,8 @@ class States(Generic[S]):
         if self._stored is not None and not self._cache.is_paused:
             with self._cache.tolerating("snapshot_not_read"):
                 codec = self._codec
+                if codec is None:
+                    return None
                 if data := await self._calls.result(self._stored.get(key, self._name)):
                     return await self._calls.blocking(codec.decode, data)
         return None
@@ -367,7 +368,7 @@ class States(Generic[S]):
         cache = self._cache
         if (
             snapshot is None
-            or snapshot.unsaved < self._snapshot_every
+            or snapshot.unsaved < max(self._snapshot_every, len(snapshot.keys) // _KEYS_PER_RECORD)
             or stored is None
             or cache.is_paused
         ):
@@ -377,8 +378,13 @@ class States(Generic[S]):
         snapshot = snapshot._replace(unsaved=0)
         cache.put((key, self._kind), snapshot)
         with cache.tolerating("snapshot_not_stored"):
-            if data := await self._calls.blocking(self._codec.encode, snapshot):
+            codec = self._codec
+            data = None if codec is None else await self._calls.blocking(codec.encode, snapshot)
+            if data:
                 await self._calls.result(stored.put(key, self._name, data))
+                # A deletion since the read has not found this copy of its events.
+                if not await self._begins_with(key, snapshot):
+                    await self._calls.result(stored.drop(key))
         return snapshot
 
 

@@ -1,4 +1,4 @@
-"""Commands that decide on the state in memory: their requests, and what outdates that state."""
+"""Commands that continue a state in memory: their requests, and what outdates that state."""
 
 import asyncio
 import shutil
@@ -6,14 +6,13 @@ from dataclasses import dataclass, field
 from random import Random
 from uuid import UUID, uuid4
 
-import pydantic
 import pytest
 
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.routing.leader_calls import LeaderCalls
-from quorumlog.eventstore import AsyncEventStore, EventStore, NewEvent, SqliteSubjectKeys
+from quorumlog.eventstore import EventStore, NewEvent, SqliteSubjectKeys
 
 
 @dataclass
@@ -44,8 +43,7 @@ def histories_of(store, **options):
 
 
 def watching(decide=History.count):
-    """Return a decision that notes the states which it gets. It captures nothing mutable, because
-    the command would then read first."""
+    """Return a decision that notes the states which it gets."""
 
     def watched(history):
         watched.seen.append(history.numbers)
@@ -100,28 +98,34 @@ def pair(request, tmp_path):
 # -- requests ----------------------------------------------------------------------------------
 
 
-def test_a_command_is_one_request_and_the_first_is_two(stores, requests):
-    histories, elsewhere = map(histories_of, stores)
+def test_a_command_checks_both_ends_of_a_cached_stream(stores, requests):
+    histories = histories_of(stores[0])
     histories.execute("a", History.count)
     assert requests() == ["read", "append"]
-    histories.execute("a", History.count)
     histories.execute("a", History.count, command_id="x")
-    assert requests() == ["append", "append"]
-    assert elsewhere.execute("a", History.count).state.numbers == [0, 1, 2, 3]
-    assert requests() == ["read", "append"]
+    assert requests() == ["read", "read", "append"]
 
 
-class Order(pydantic.BaseModel):
-    items: list[str]
+def test_a_node_checks_the_cached_states_of_releases_0_4_and_0_5(stores, monkeypatch):
+    def append(*span):
+        async def send_span(calls, request, *arguments):
+            if span:
+                sent = request.conditions[0].span
+                sent.first_offset, sent.last_offset, sent.incarnation = span
+            responses.append(await send(calls, request, *arguments))
+            return responses[-1]
 
+        monkeypatch.setattr(KeyedCalls, "_send", send_span)
+        return stores[0].append("a", NewEvent(0, "t"), expected=99 if span else None)
 
-def test_a_command_with_plain_data_is_one_request(stores, requests):
-    histories, captured = histories_of(stores[0]), ("text", uuid4())
-    histories.execute("a", History.count)
-    for argument in (7, [1.5], {"a": {None}}, History([1]), Order(items=["tea"])):
-        requests()
-        histories.execute("a", lambda history, _: captured and history.count(), argument)
-        assert requests() == ["append"], argument
+    send, responses = KeyedCalls._send, []
+    append()
+    run = responses[0].incarnation
+    assert append(0, 0, run).position == 1
+    stores[0].truncate("a", 1)
+    for outdated in ((0, 1, run), (1, 0, run), (1, 1, run ^ 1)):
+        with pytest.raises(quorumlog.WrongExpectedVersion):
+            append(*outdated)
 
 
 @pytest.mark.long
@@ -133,10 +137,10 @@ def test_a_long_stream_needs_its_snapshot_once(stores, requests):
     assert requests() == ["read", "read snapshot", "read", "append"]
     for _ in range(15):
         elsewhere.execute("a", History.count)
-    assert requests() == ["append"] * 15 + ["append snapshot"]
+    assert requests() == ["read", "read", "append"] * 15 + ["append snapshot", "read"]
 
 
-@pytest.mark.parametrize(("later", "reads"), [(15, 2), (16, 3)])
+@pytest.mark.parametrize(("later", "reads"), [(15, 2), (16, 4)])
 def test_a_stored_snapshot_is_continued_with_the_events_after_it(stores, requests, later, reads):
     def count(total, event):
         assert event.version == total
@@ -153,56 +157,13 @@ def test_a_stored_snapshot_is_continued_with_the_events_after_it(stores, request
     assert requests().count("read") == reads
 
 
-def test_a_stream_that_was_deleted_or_truncated_gets_back_to_one_request(stores, requests):
-    store, other = stores
-    histories = histories_of(store)
-    for remove in (lambda: other.delete("a"), lambda: other.truncate("a", 5)):
-        histories.execute("a", History.count)
-        remove()
-        for _ in range(2):
-            histories.execute("a", History.count)
-        requests()
-        histories.execute("a", History.count)
-        assert requests() == ["append"]
-
-
-def test_writers_that_take_turns_stop_presuming(stores, requests):
-    writers = [histories_of(each, snapshot_every=None) for each in stores]
-    for each in writers * 2:
-        each.execute("a", History.count)
-    requests()
-    for each in writers * 2:
-        decide = watching()
-        each.execute("a", decide)
-        assert (requests(), len(decide.seen)) == (["read", "read", "append"], 1)
-    writers[1].execute("a", History.count)
-    requests()
-    writers[1].execute("a", History.count)
-    assert requests() == ["append"]
-
-
-async def test_tasks_whose_appends_share_a_batch_need_one_request_each(requests):
+async def test_tasks_whose_appends_share_a_batch_get_their_own_states():
     async with quorumlog.connect_async("memory:") as client:
         store = client.event_store("s")
         histories = histories_of(store)
         for _ in range(3):
-            requests()
             done = await asyncio.gather(*(histories.execute(s, History.count) for s in "abcde"))
-        assert requests() == ["append"] * 5
         for stream, result in zip("abcde", done, strict=True):
-            assert result.state.events == list(map(describe, await store.load(stream)))
-
-
-async def test_an_embedded_store_for_asyncio_reads_only_for_the_first_command(monkeypatch):
-    async with await quorumlog.open_async(None, key_index=True) as log:
-        store = AsyncEventStore(log)
-        histories = histories_of(store)
-        await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
-        with monkeypatch.context() as patch:
-            for read in ("_oldest", "_tail", "read_key"):
-                patch.setattr(log, read, None)
-            done = await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
-        for stream, result in zip("abc", done, strict=True):
             assert result.state.events == list(map(describe, await store.load(stream)))
 
 
@@ -226,13 +187,13 @@ def refuse_unless_two(history):
     ],
     ids=["appends", "raises", "does nothing", "cannot be encoded", "is too large"],
 )
-def test_a_decision_on_an_outdated_state_counts_for_nothing(pair, decide):
+def test_no_decision_gets_an_outdated_state(pair, decide):
     store, other = pair
     histories_of(store).execute("a", History.count)
     other.append("a", NewEvent(1, "counted"))
     watched = watching(decide)
     assert histories_of(store).execute("a", watched).state.numbers == [0, 1, 2]
-    assert watched.seen == [[0], [0, 1]]
+    assert watched.seen == [[0, 1]]
 
 
 def test_an_outdated_decision_with_the_id_of_a_stored_event_is_no_repetition(pair):
@@ -253,7 +214,6 @@ def test_a_decision_on_the_present_state_is_made_once(pair):
     with pytest.raises(ValueError, match="refused"):
         histories.execute("a", failing)
     assert histories.execute("a", idle).appended is None
-    # Until the index has this truncation, the log refuses every presumed state.
     other.append("b", NewEvent(0, "counted"), NewEvent(1, "counted"))
     other.truncate("b", 1)
     histories.execute("a", appending)
@@ -279,7 +239,7 @@ def test_the_writes_of_the_same_store_never_cause_a_second_decision(pair):
 
 
 @pytest.mark.parametrize("max_attempts", [1, 2, 3])
-def test_max_attempts_limits_the_decisions_and_leaves_one_for_the_present_state(pair, max_attempts):
+def test_max_attempts_limits_the_decisions(pair, max_attempts):
     def lose_race(history):
         other.append("b", NewEvent("faster", "counted"))
         return history.count()
@@ -313,18 +273,20 @@ def test_a_command_id_that_another_process_has_used_appends_nothing(pair):
 async def test_the_outcome_is_unknown_only_if_a_node_may_have_the_append(
     monkeypatch, was_sent, raised
 ):
-    async def fail(*arguments, doubt, **named):
-        error = quorumlog.Unavailable("no node answers")
-        error.is_definite = not was_sent
-        doubt.note(error)
-        raise error
+    async def fail(*arguments, **named):
+        raise quorumlog.Unavailable("no node answers")
+
+    def cut_off(history):
+        monkeypatch.setattr(LeaderCalls, "call", fail)
+        return history.count()
 
     async with quorumlog.connect_async("memory:") as client:
         histories = histories_of(client.event_store("s"))
         await histories.execute("a", History.count)
-        monkeypatch.setattr(LeaderCalls, "call", fail)
+        if not was_sent:
+            monkeypatch.setattr(LeaderCalls, "call", fail)
         with pytest.raises(raised):
-            await histories.execute("a", History.count)
+            await histories.execute("a", cut_off)
 
 
 @pytest.mark.parametrize("command_id", [None, "x"])
