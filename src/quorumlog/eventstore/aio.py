@@ -29,7 +29,6 @@ from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
 from quorumlog.eventstore.append_times import AppendTimes
-from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
@@ -42,7 +41,14 @@ from quorumlog.eventstore.ports import (
 )
 from quorumlog.eventstore.selection import EventFilter, StreamFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
-from quorumlog.eventstore.subjects import Subjects, UsedKey, names_of, ranges_from_end, used_keys
+from quorumlog.eventstore.subjects import (
+    Subjects,
+    UsedKey,
+    names_of,
+    ranges_from_end,
+    subjects_of,
+    used_keys,
+)
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -57,7 +63,6 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument
@@ -403,6 +408,8 @@ class AsyncEventStore:
             with self._cache.dropping():
                 await self._snapshots.drop(stream_key(stream))
         if self._find_copies is not None:
+            from quorumlog.program_warnings import warn_of_loss
+
             with self._cache.dropping("dead_letters_not_searched"):
                 for message in await self._find_copies(stream_key(stream)):
                     warn_of_loss(message, may_raise=False)

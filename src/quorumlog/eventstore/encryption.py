@@ -18,7 +18,7 @@ recognizes it.
 
 import hmac
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from types import ModuleType
 from typing import Any, Final, cast
@@ -48,15 +48,6 @@ def _library() -> ModuleType:
             "'quorumlog[encryption]'`"
         ) from error
     return aead
-
-
-def subjects_of(records: Iterable[RecordData | VersionedRecord]) -> Collection[str]:
-    """The subjects of events whose data is, or has to be, encrypted."""
-    return {
-        cast(bytes, record.headers[SUBJECT]).decode()
-        for record in records
-        if record.headers and SUBJECT in record.headers
-    }
 
 
 def encrypted(records: Iterable[RecordData], keys: Mapping[str, SubjectKey]) -> list[RecordData]:

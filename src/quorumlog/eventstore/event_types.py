@@ -221,7 +221,7 @@ class EventTypes(KeepsFormerNames):
         """Whether ``value`` is a ``NewEvent`` or an instance of a registered class."""
         return type(value) in self._by_class or type(value) is NewEvent
 
-    def _encode(self, name: str | None, data: Any, subject: str | None = None) -> EncodedData:
+    def _encode(self, name: str | None, data: Any, *, subject: str | None = None) -> EncodedData:
         """Encode the data of a new event. ``name`` is its type, or None: that of its class.
         With ``subject``, the data need not name one.
 

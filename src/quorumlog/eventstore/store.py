@@ -35,7 +35,6 @@ from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
 from quorumlog.eventstore.append_times import AppendTimes
-from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
@@ -49,7 +48,14 @@ from quorumlog.eventstore.ports import (
 )
 from quorumlog.eventstore.selection import EventFilter, StreamFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
-from quorumlog.eventstore.subjects import Subjects, UsedKey, names_of, ranges_from_end, used_keys
+from quorumlog.eventstore.subjects import (
+    Subjects,
+    UsedKey,
+    names_of,
+    ranges_from_end,
+    subjects_of,
+    used_keys,
+)
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -64,7 +70,6 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
@@ -452,6 +457,8 @@ class EventStore:
             with self._cache.dropping():
                 self._snapshots.drop(stream_key(stream))
         if self._find_copies is not None:
+            from quorumlog.program_warnings import warn_of_loss
+
             with self._cache.dropping("dead_letters_not_searched"):
                 for message in self._find_copies(stream_key(stream)):
                     warn_of_loss(message, may_raise=False)

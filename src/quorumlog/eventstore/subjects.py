@@ -18,7 +18,7 @@ key file, an unknown old key is *doubtful*: it was either forgotten, or belongs 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os import PathLike
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from quorumlog.errors import (
     ConfigError,
@@ -27,7 +27,6 @@ from quorumlog.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from quorumlog.eventstore import encryption
 from quorumlog.eventstore.models import SUBJECT
 from quorumlog.eventstore.subject_keys import (
     KEY_ID_BYTES,
@@ -61,6 +60,15 @@ def used_keys(records: Iterable[VersionedRecord]) -> list[UsedKey]:
         for record in records
         if SUBJECT in record.headers and is_event(record) and record.value is not None
     ]
+
+
+def subjects_of(records: Iterable[RecordData | VersionedRecord]) -> Collection[str]:
+    """The subjects of events whose data is, or has to be, encrypted."""
+    return {
+        cast(bytes, record.headers[SUBJECT]).decode()
+        for record in records
+        if record.headers and SUBJECT in record.headers
+    }
 
 
 def names_of(subject: object) -> set[str]:
@@ -110,7 +118,9 @@ class Subjects:
         return self._optional_keys
 
     def encrypted(self, records: Sequence[RecordData]) -> list[RecordData]:
-        return encryption.encrypted(records, self._keys.create(encryption.subjects_of(records)))
+        from quorumlog.eventstore import encryption
+
+        return encryption.encrypted(records, self._keys.create(subjects_of(records)))
 
     def decrypted(self, records: Sequence[VersionedRecord]) -> tuple[list[VersionedRecord], bool]:
         """Return ``records`` without encryption, and whether one of their keys is doubtful.
@@ -118,6 +128,8 @@ class Subjects:
         An event with such a key looks erased. The caller may trust that only after the check that
         the keys belong to the event store. Raises KeyMissing for any other unknown key.
         """
+        from quorumlog.eventstore import encryption
+
         used = set(used_keys(records))
         present = self._keys.find({used_key.subject for used_key in used})
         unknown = self._unknown(used, present)
@@ -222,6 +234,9 @@ def opened_keys(
 
     if keys is None:
         return None
+    # Only now, because most stores have no subjects.
+    from quorumlog.eventstore import encryption
+
     encryption.check_library()
     if not isinstance(keys, str | PathLike):
         if not callable(getattr(keys, "create", None)):

@@ -106,7 +106,7 @@ def new_records(
         headers = {RECORD_ID: b"", TYPE: b"", CODEC: b"", **shared}
         timestamp = None
         if isinstance(event, NewEvent):
-            data = types._encode(event.type, event.data, event.subject)
+            data = types._encode(event.type, event.data, subject=event.subject)
             if not isinstance(event.id, UUID):
                 raise _wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes
