@@ -48,7 +48,7 @@ def test_commands_look_up_the_subjects_of_a_stream_only_after_an_erasure(tmp_pat
     with quorumlog.open_event_store(tmp_path / "s", subject_keys=tmp_path / "keys") as store:
         store.append("a", *[NewEvent(0, "t", subject=str(number)) for number in range(600)])
         counts = store.aggregates(int, readable)
-        assert counts.load("a") == counts.load("a")
+        assert counts.load("a").state == 600
         with closing(SqliteSubjectKeys(tmp_path / "keys")) as of_another_process:
             of_another_process.create(["new"])
             lookups = []

@@ -226,8 +226,9 @@ def test_code_that_cannot_be_followed_has_snapshots_only_with_a_version(
 
     assert load(-1, version=1) == -1
     assert list(tmp_path.glob("aggregates/*/*"))
-    with pytest.warns(RuntimeWarning, match="Pass `version=`"):
+    with pytest.warns(RuntimeWarning, match="Pass `version=`") as warned:
         assert load(1) == 1
+    assert [each.filename for each in warned] == [__file__]
     assert load(1, version=2) == 1
 
 

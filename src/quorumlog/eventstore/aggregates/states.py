@@ -299,6 +299,7 @@ class States(Generic[S]):
             unsaved = base.unsaved
             next_version = base.last.version + 1
         new_keys: dict[UsedKey, bool] = {}
+        count = None if base is None else base.forgotten_count
         while page:
             chosen: list[VersionedRecord] = []
             for last in page:
@@ -313,6 +314,8 @@ class States(Generic[S]):
                 if is_event(last, self._store._types):
                     chosen.append(last)
             if used := used_keys(chosen):
+                if not keys and not new_keys:
+                    count = await self._calls.blocking(self._store._subjects.forgotten_count)
                 events = await self._calls.result(self._store._events_of(chosen))
                 encrypted = (event for event in events if event.subject is not None)
                 for used_key, event in zip(used, encrypted, strict=True):
@@ -327,19 +330,19 @@ class States(Generic[S]):
             return None
         if new_keys:
             keys = {**keys, **new_keys}
-        count = None if base is None else base.forgotten_count
         return Snapshot(FrozenState(state), first, Anchor.of(last), keys, unsaved, count)
 
     # -- stored snapshots ----------------------------------------------------------------------
 
     @cached_property
-    def _codec(self) -> SnapshotCodec | None:
-        """The codec of stored snapshots. It is made late, because it hashes the program's code.
-
-        None: a change of that code could go unnoticed, so stored snapshots are not used.
-        """
+    def _codec(self) -> SnapshotCodec:
+        """The codec of stored snapshots. It is made late, because it hashes the program's code."""
         code = *self._kind, *self._store._types._definitions()
-        codec = SnapshotCodec(code, self._store._subjects)
+        return SnapshotCodec(code, self._store._subjects)
+
+    def _trusted_codec(self) -> SnapshotCodec | None:
+        """Return None, and turn stored snapshots off, if a change of code could go unnoticed."""
+        codec = self._codec
         if codec.blind_spot is None or self._has_version:
             return codec
         self._stored = None
@@ -355,7 +358,7 @@ class States(Generic[S]):
         # and after a timeout they are *paused* for a while.
         if self._stored is not None and not self._cache.is_paused:
             with self._cache.tolerating("snapshot_not_read"):
-                codec = self._codec
+                codec = self._trusted_codec()
                 if codec is None:
                     return None
                 if data := await self._calls.result(self._stored.get(key, self._name)):
@@ -378,7 +381,7 @@ class States(Generic[S]):
         snapshot = snapshot._replace(unsaved=0)
         cache.put((key, self._kind), snapshot)
         with cache.tolerating("snapshot_not_stored"):
-            codec = self._codec
+            codec = self._trusted_codec()
             data = None if codec is None else await self._calls.blocking(codec.encode, snapshot)
             if data:
                 await self._calls.result(stored.put(key, self._name, data))
