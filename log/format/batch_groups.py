@@ -20,7 +20,7 @@ def groups_of(batches: Iterable[Batch]) -> list[list[Batch]]:
         header = batch.header
         if header.kind is Kind.RECORDS:
             count = _GROUP_RECORDS if header.codec or header.flags else header.record_count
-            if count > room:
+            if count > room or not groups:
                 groups.append([])
                 room = _GROUP_RECORDS
             groups[-1].append(batch)

@@ -27,3 +27,8 @@ def test_a_group_spans_gaps_and_may_begin_anywhere(start):
 def test_groups_are_small_and_a_large_batch_is_alone():
     small, large = batch_at(0, RECORDS[:1]), batch_at(0, RECORDS * 100)
     assert [len(group) for group in groups_of([*[small] * 130, large, small])] == [128, 2, 1, 1]
+
+
+def test_a_batch_without_records_decodes_to_nothing():
+    (group,) = groups_of([batch_at(0, [])])
+    assert not list(decode_group(group, 0))
