@@ -15,8 +15,8 @@ _BASE_OFFSET: Final = attrgetter("header.base_offset")
 class Tail:
     """Consecutive batches up to the end of the log, with their accumulated sizes.
 
-    Not thread-safe: the lock of the log guards it. Returned lists are copies. ``Layout.append``
-    extends it, in its one loop over the new batches.
+    Not thread-safe: the lock of the log guards it, except in :meth:`batches_at`. Returned lists
+    are copies. ``Layout.append`` extends it, in its one loop over the new batches.
 
     Attributes:
         first_index: the index of the first batch, or of the next one if there is none.

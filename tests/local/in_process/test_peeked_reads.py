@@ -110,6 +110,19 @@ def test_a_stream_on_disk_is_read_by_the_node_once(client, store, path, requests
         assert not requests
 
 
+def test_a_long_stream_in_use_needs_no_request(client, store, node, requests, monkeypatch):
+    monkeypatch.setattr("quorumlog.broker.partition.key_pages.KEPT_S", 3600)
+    (index,) = node.core.controller.key_indexes.values()
+    texts = [f"{number:0150}" for number in range(900)]
+    store.append("long", *(NewEvent(text, "Written") for text in texts))
+    client._background.run(index.catch_up())
+    assert numbers(store, "long") == numbers(store, "long") == texts
+    store.append("long", NewEvent("last", "Written"))
+    requests.clear()
+    assert numbers(store, "long") == [*texts, "last"]
+    assert not requests
+
+
 def test_a_record_of_a_producer_is_seen(client, store):
     with client.producer("e") as producer:
         producer.send(b"no event", key=b"s")

@@ -17,8 +17,8 @@ from quorumlog.log.key_index.reading import EncodedRecord
 
 MAX_BYTES: Final = 4 * 1024 * 1024
 """Of all pages of a node. Beyond it, those that were stored first are dropped."""
-MAX_PAGE_BYTES: Final = 128 * 1024
-"""A larger page is not kept, because it would replace many others."""
+MAX_PAGE_BYTES: Final = 512 * 1024
+"""Enough for a full response of small events. A larger page would replace too many others."""
 KEPT_S: Final = 10.0
 """All pages are dropped this long after the first was stored. So a program can keep many idle
 directories open, and deleted records do not stay in memory."""
