@@ -39,19 +39,6 @@ class Misfit(TypeError, ValueError):
     """
 
 
-class SequenceItems(list[Any]):
-    """The list that is read for a ``Sequence``. It also equals a tuple with its items, because the
-    stored data does not say which of the two was written."""
-
-    __slots__ = ()
-
-    def __eq__(self, other: object) -> bool:
-        return super().__eq__(list(other) if isinstance(other, tuple) else other)
-
-    def __ne__(self, other: object) -> bool:
-        return super().__ne__(list(other) if isinstance(other, tuple) else other)
-
-
 def cause_of(error: Exception) -> str:
     """A text for an error of a codec. The text of other errors than Misfit may contain the data."""
     if isinstance(error, Misfit):

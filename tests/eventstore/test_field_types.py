@@ -23,7 +23,6 @@ from typing_extensions import TypeAliasType
 import quorumlog
 from quorumlog import ConfigError, InvalidArgument, UndecodableEvent
 from quorumlog.eventstore import EventTypes
-from quorumlog.eventstore.aggregates.state_codec import StateCodec
 from quorumlog.eventstore.unions import Member
 from support.event_classes import data
 
@@ -409,13 +408,6 @@ def test_a_literal_returns_the_member_of_its_enum(codec):
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
 @pytest.mark.parametrize("value", [(1, 2), [1, 2]])
-def test_a_sequence_equals_what_was_written_and_can_be_stored_again(value, codec):
+def test_a_sequence_is_read_as_a_plain_list(value, codec):
     items = stored(Sequence[int], value, codec)
-    assert (value == items, value != items, items == (2, 1)) == (True, False, False)
-    for hint in (Any, list[int], list[int] | str):
-        assert stored(hint, items, codec) == [1, 2]
-    assert EventTypes(codec=codec)._encode("t", items) == EventTypes(codec=codec)._encode(
-        "t", [1, 2]
-    )
-    states = StateCodec({})
-    assert states.from_plain(states.to_plain(items)) == value
+    assert (type(items), items) == (list, [1, 2])

@@ -47,7 +47,7 @@ from uuid import UUID
 
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.pydantic_input import Convert, input_converter
-from quorumlog.read_back import Misfit, SequenceItems, cause_of
+from quorumlog.read_back import Misfit, cause_of
 from quorumlog.scalars import builtin
 from quorumlog.signal_handlers import reraise_interruption
 
@@ -276,8 +276,7 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
         item = _of(arguments[0] if arguments else Any, where, known)
         return _set(set if origin is set else frozenset, item)
     if origin in (list, Sequence):
-        item = _of(arguments[0] if arguments else Any, where, known)
-        return _sequence(list if origin is list else SequenceItems, item)
+        return _sequence(list, _of(arguments[0] if arguments else Any, where, known))
     if origin is tuple and len(arguments) == 2 and arguments[1] is Ellipsis:
         return _sequence(tuple, _of(arguments[0], where, known))
     if origin is tuple and arguments:

@@ -29,7 +29,6 @@ from zoneinfo import ZoneInfo
 
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.aggregates.fingerprint import name_of
-from quorumlog.read_back import SequenceItems
 
 _PLAIN: Final = (NoneType, bool, float, str, bytes)
 
@@ -64,7 +63,6 @@ def _zone_of(value: time) -> tzinfo | None:
 
 _BUILT_IN: Final[dict[type, _Form]] = {
     list: _Form(iter, lambda *items: list(items)),
-    SequenceItems: _Form(iter, lambda *items: SequenceItems(items)),
     tuple: _Form(iter, lambda *items: items),
     set: _Form(iter, lambda *items: set(items)),
     frozenset: _Form(iter, lambda *items: frozenset(items)),
