@@ -69,9 +69,12 @@ REPLAYED = {
     "file": lambda: [lambda cart, file: cart.add(file.read()), io.StringIO("xy")],
     "csv": lambda: [lambda c, rows: c.add(r["a"] for r in rows), csv.DictReader("axy")],
     "passed twice": lambda: [lambda c, a, b: c.add([next(a), next(b)]), *[iter("xy")] * 2],
+    "in a list": lambda: [lambda cart, parts: cart.add(parts.pop()), [0, iter("xy")]],
+    "in a tuple": lambda: [lambda cart, parts: cart.add(parts[0]), (iter("xy"),)],
+    "in a dict": lambda: [lambda cart, order: cart.add(order["a"]), {"a": iter("xy"), "b": 0}],
 }
 CONSUMED = {
-    "in a dict": lambda: [lambda cart, order: cart.add(order["a"][0]), {"a": [iter("xy")]}],
+    "two levels deep": lambda: [lambda cart, order: cart.add(order["a"][0]), {"a": [iter("xy")]}],
     "in a dataclass": lambda: [lambda cart, order: cart.add(order.items), Order(iter("xy"))],
     "in an object": lambda: [lambda cart, importer: importer(cart), Importer(iter("xy"))],
     "closure": lambda: closure(Cart.add, iter("xy")),
@@ -155,6 +158,13 @@ def test_a_conflict_is_raised_if_a_file_cannot_be_rewound(shop):
     with open(reading) as pipe, pytest.raises(quorumlog.WrongExpectedVersion, match="rewound"):
         shop.execute(lambda cart, file: cart.add(file.read()), pipe)
     assert shop.events() == ["a", "b"]
+
+
+def test_a_file_in_a_dict_gives_a_warning_but_does_not_prevent_the_retry(shop):
+    shop.race()
+    with pytest.warns(RuntimeWarning, match="BytesIO"):
+        shop.execute(lambda cart, environ: cart.add("x"), {"wsgi.input": io.BytesIO()})
+    assert shop.events() == ["a", "b", "x"]
 
 
 def test_a_decision_runs_once_for_each_attempt_whatever_it_captures(shop):

@@ -1,10 +1,10 @@
 """Gives each attempt of a command the same arguments, although a decision may consume them.
 
-Only the arguments themselves count, by the protocols of their classes. What they contain, and what
-the decision captures, is the program's concern.
+Only the arguments count, and the items of those that are plain lists, tuples or dicts. What lies
+deeper, and what the decision captures, is the program's concern.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from copy import copy
 from itertools import tee
 from typing import Any, Final
@@ -25,29 +25,23 @@ class Inputs:
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
         self._arguments = arguments
-        self._buffers: dict[int, Iterator[object]] = {}
+        self._buffers: dict[int, _Replay] = {}
+        """By the id of the iterator. They stay at the beginning, and each decision gets copies."""
         self._files: list[tuple[Any, int | None]] = []
         self._unbuffered: list[object] = []
         for argument in arguments:
             cls = type(argument)  # a lazy object would run code at any access
             if hasattr(cls, "readable") and hasattr(cls, "seek"):
                 self._add_file(argument)
-            elif issubclass(cls, Iterator):
-                if set(dir(cls)).isdisjoint(_MORE_THAN_ITEMS):
-                    self._buffers[id(argument)] = tee(argument, 1)[0]
-                else:
-                    self._unbuffered.append(argument)
+            else:
+                self._add_iterators([argument, *_items_of(argument)])
 
     def arguments(self) -> tuple[object, ...]:
         """Return the arguments for the next decision."""
         if not self._buffers:
             return self._arguments
-        replays = {
-            id(each): _Replay(each, copy(self._buffers[id(each)]))
-            for each in self._arguments
-            if id(each) in self._buffers
-        }
-        return tuple(replays.get(id(each), each) for each in self._arguments)
+        replays = {key: copy(buffer) for key, buffer in self._buffers.items()}
+        return tuple(_with_replays(each, replays) for each in self._arguments)
 
     def rewind(self, conflict: WrongExpectedVersion) -> None:
         """Prepare a retry. Raises ``conflict`` if a file cannot be read again."""
@@ -66,6 +60,16 @@ class Inputs:
                 may_raise=False,
             )
 
+    def _add_iterators(self, values: list[Any]) -> None:
+        for cls in set(map(type, values)):  # a long list has few classes
+            if not issubclass(cls, Iterator):
+                continue
+            iterators = [each for each in values if type(each) is cls]
+            if set(dir(cls)).isdisjoint(_MORE_THAN_ITEMS):
+                self._buffers |= {id(each): _Replay(each, tee(each, 1)[0]) for each in iterators}
+            else:
+                self._unbuffered += iterators
+
     def _add_file(self, file: Any) -> None:
         try:
             if not file.closed and file.readable():
@@ -82,6 +86,9 @@ class _Replay:
         self._source = source
         self._items = items
 
+    def __copy__(self) -> "_Replay":
+        return _Replay(self._source, copy(self._items))
+
     def __iter__(self) -> Iterator[object]:
         return self
 
@@ -90,3 +97,18 @@ class _Replay:
 
     def __getattr__(self, name: str) -> object:
         return getattr(object.__getattribute__(self, "_source"), name)
+
+
+def _items_of(argument: Any) -> list[object]:
+    if type(argument) is dict:
+        return list(argument.values())
+    return list(argument) if type(argument) in (list, tuple) else []
+
+
+def _with_replays(argument: Any, replays: Mapping[int, object]) -> object:
+    """What a decision gets for ``argument``. A container is copied only if it has an iterator."""
+    if replays.keys().isdisjoint(map(id, _items_of(argument))):
+        return replays.get(id(argument), argument)
+    if type(argument) is dict:
+        return {key: replays.get(id(each), each) for key, each in argument.items()}
+    return type(argument)(replays.get(id(each), each) for each in argument)
