@@ -1,5 +1,6 @@
 """Personal data is not stored in clear text unnoticed, and its copies are erased or named."""
 
+import asyncio
 from contextlib import closing
 from dataclasses import make_dataclass
 from enum import Enum
@@ -9,8 +10,10 @@ import pytest
 
 import quorumlog
 from quorumlog.cli.main import run
+from quorumlog.client.events import dead_letters
 from quorumlog.eventstore import EventTypes, NewEvent, SqliteSubjectKeys
 from quorumlog.projections import Projection, ProjectionRunner
+from quorumlog.protocol.job_headers import ORIGIN_OFFSET, ORIGIN_TOPIC
 
 Person = Enum("Person", {"ADA": "ada"}, type=str)
 
@@ -105,6 +108,33 @@ def test_a_dead_letter_quotes_no_personal_data_and_a_deletion_names_it(kind, rec
         client.delete_before(topic, 0, 1)
         store.delete("a")
         assert not [each for each in recwarn if each.category is RuntimeWarning]
+
+
+async def test_deletions_share_a_search_that_skips_forbidden_topics(monkeypatch):
+    def consumer(client, topic, **options):
+        searched.append(topic)
+        if topic == forbidden:
+            raise quorumlog.PermissionDenied("no permission")
+        return real_consumer(client, topic, **options)
+
+    topics = forbidden, allowed = ["s.a.dead-letters", "s.b.dead-letters"]
+    searched, real_consumer = [], quorumlog.AsyncClient.consumer
+    monkeypatch.setattr(quorumlog.AsyncClient, "consumer", consumer)
+    async with quorumlog.connect_async("memory:") as client:
+        for topic in topics:
+            await client.create_topic(topic)
+        async with client.producer(allowed) as producer:
+            await producer.send(b"", key=b"b", headers={ORIGIN_TOPIC: b"s", ORIGIN_OFFSET: b"0"})
+        store = client.event_store("s")
+        await store.append("b", NewEvent(0, "t"))
+        monkeypatch.setattr(dead_letters, "_MIN_REUSE_S", 3600)
+        await asyncio.gather(store.delete("a"), store.delete("c"))
+        with pytest.warns(RuntimeWarning, match=allowed):
+            await store.delete("b")
+        assert searched == topics
+        client._dead_letter_finders["s"]._valid_until_s -= 3600
+        await store.delete("a")
+        assert searched == topics * 2
 
 
 def test_a_projection_stores_no_message_about_personal_data(tmp_path):

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
     from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
     from quorumlog.client.consuming.record_source import Wakeup
+    from quorumlog.client.events.dead_letters import DeadLetterFinder
     from quorumlog.client.events.topic_store import AsyncTopicEventStore
     from quorumlog.client.groups.admin import Group, Kind
     from quorumlog.client.groups.consumer import Callback, GroupConsumer
@@ -163,6 +164,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}
+        self._dead_letter_finders: dict[str, DeadLetterFinder] = {}
 
     def __await__(self) -> Generator[Any, None, "AsyncClient"]:
         """Return this client, so that ``await connect_async(...)`` works as ``open_async`` does."""
@@ -523,9 +525,12 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return store
 
     async def _find_event_copies(self, topic: str, stream: bytes) -> list[str]:
-        from quorumlog.client.events.dead_letters import find_copies
+        from quorumlog.client.events.dead_letters import DeadLetterFinder
 
-        return await find_copies(self, self.list_topics, self.consumer, topic, stream)
+        finders = self._dead_letter_finders
+        if topic not in finders:
+            finders[topic] = DeadLetterFinder(self, self.list_topics, self.consumer, topic)
+        return await finders[topic].find(stream)
 
     @overload
     def consumer(

@@ -60,6 +60,7 @@ class SnapshotCache:
 
     def __init__(self) -> None:
         self._snapshots: OrderedDict[CacheKey, Snapshot] = OrderedDict()
+        self._keys_by_stream: dict[bytes, set[CacheKey]] = {}
         self._size_bytes = 0
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._paused_until_s = 0.0
@@ -70,11 +71,13 @@ class SnapshotCache:
 
     def put(self, key: CacheKey, snapshot: "Snapshot | None") -> None:
         """Replace the snapshot for ``key``. None only removes the old snapshot."""
+        stream, _ = key
         with _lock:
             snapshots = self._snapshots
             if key in snapshots:
                 self._remove(key)
             if snapshot is not None:
+                self._keys_by_stream.setdefault(stream, set()).add(key)
                 snapshots[key] = snapshot
                 self._size_bytes += snapshot.state.size_bytes
             while len(snapshots) > MAX_SNAPSHOTS or self._size_bytes > MAX_BYTES:
@@ -85,12 +88,17 @@ class SnapshotCache:
         removed = self._snapshots[key]
         del self._snapshots[key]
         self._size_bytes -= removed.state.size_bytes
+        stream, _ = key
+        self._keys_by_stream[stream].remove(key)
+        if not self._keys_by_stream[stream]:
+            del self._keys_by_stream[stream]
 
     def drop(self, stream: bytes) -> None:
         """Drop the snapshots of ``stream``, because they contain data of deleted events."""
         with _lock:
-            for key in [key for key in self._snapshots if key[0] == stream]:
-                self._remove(key)
+            for key in list(self._keys_by_stream.get(stream, ())):
+                if key in self._snapshots:  # an interrupted call may have left the key
+                    self._remove(key)
 
     def forget(self, subject: str) -> None:
         """Drop the snapshots that contain data of ``subject``, whose key is being deleted."""
