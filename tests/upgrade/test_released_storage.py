@@ -231,4 +231,4 @@ def test_an_encrypted_node_with_two_workers(data):
         assert values(client, "moved") == [b"kept", b"more"]
         assert client.raise_feature_level() == "0.6"
     marks = [json.loads(path.read_text())["level"] for path in node.data.rglob("node.json")]
-    assert marks == [[0, 4], [0, 4]]
+    assert marks == [[0, 6], [0, 6]]
