@@ -41,6 +41,7 @@ from quorumlog.discovery.sockets import (
     bound_address,
     check_port,
     reachable_host,
+    unknown_address,
 )
 from quorumlog.discovery.stream_handler import StreamHandler
 from quorumlog.discovery.subscribers import Subscribers
@@ -54,7 +55,6 @@ from quorumlog.errors import (
     DuplicateNode,
     InvariantViolation,
     QuorumlogError,
-    Unavailable,
 )
 from quorumlog.ports import Member, MemberState
 from quorumlog.runtime.logger import get_logger
@@ -136,9 +136,8 @@ class Gossip:
         this is the resolver of the system. With ``keys``, all messages are encrypted, with nonces
         from ``random_bytes``.
 
-        Raises ``AddressInUse``, ``Unavailable`` if ``advertise`` cannot be resolved,
-        ``ConfigError`` for an invalid port or seed, and ``InvalidArgument`` for an invalid name or
-        tags.
+        Raises ``AddressInUse``, ``ConfigError`` for an invalid address or seed, and
+        ``InvalidArgument`` for an invalid name or tags.
         """
         config = config or GossipConfig.lan()
         resolver = resolver or SystemResolver()
@@ -424,8 +423,7 @@ async def _advertised(bound: Address, advertise: Address | None, resolver: Resol
     try:
         addresses = await resolver.addresses(advertise[0], advertise[1] or bound[1])
     except OSError as error:
-        # Not a ConfigError: the name server may only be late, and a later start then succeeds.
-        raise Unavailable(
+        raise unknown_address(
             f"the gossip address to advertise, {advertise[0]}, cannot be resolved ({error}): "
             "check the name and the name server"
         ) from error

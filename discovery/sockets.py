@@ -22,8 +22,8 @@ _MAPPED: Final = "::ffff:"
 def bind_pair(host: str, port: int) -> tuple[socket.socket, socket.socket]:
     """Return a bound UDP socket and a listening TCP socket with the same port.
 
-    Port 0 uses any free one. Raises ``ConfigError`` for a malformed address, and ``AddressInUse``
-    for one that cannot be used now. During a boot, its name or its interface may not exist yet.
+    Port 0 uses any free one. Raises ``AddressInUse``, and ``ConfigError`` if this machine does not
+    have the address.
     """
     check_port(host, port)
     for _ in range(_BIND_TRIES if port == 0 else 1):
@@ -42,6 +42,13 @@ def check_port(host: str, port: int) -> None:
     """Raise ``ConfigError`` for an invalid port. 0 is valid."""
     if not 0 <= port < 65_536:
         raise ConfigError(f"the gossip address {host}:{port} must have a port from 0 to 65535")
+
+
+def unknown_address(message: str) -> ConfigError:
+    """The error for a name or an interface that does not exist. During a boot, it may be late."""
+    error = ConfigError(message)
+    error._may_be_temporary = True
+    return error
 
 
 def best_address(hosts: Sequence[str], bound_host: str) -> str:
@@ -154,8 +161,8 @@ def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
     return bound
 
 
-def _unusable(host: str, port: int, error: OSError) -> AddressInUse:
-    return AddressInUse(
+def _unusable(host: str, port: int, error: OSError) -> ConfigError:
+    return unknown_address(
         f"the gossip address {host}:{port} cannot be used: {error}: choose an address of this "
         "machine"
     )

@@ -192,6 +192,8 @@ class ConfigError(InvalidArgument):
     """A setting is unknown, or has an invalid value."""
 
     reason = "CONFIG_ERROR"
+    _may_be_temporary: bool = False
+    """Whether a later start may succeed with the same settings."""
 
 
 class CodecUnavailable(ConfigError):

@@ -22,8 +22,8 @@ from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
     ProtocolError,
-    Unavailable,
 )
+from quorumlog.node.main import exit_code_of
 from quorumlog.ports import MemberState
 from support.gossip_members import Start, address_of, alive_members, member_of
 from support.waiting import until
@@ -122,7 +122,7 @@ async def test_udp_port_in_use_raises_error_with_address(start: Start) -> None:
             await start("one", bind=taken.getsockname())
 
 
-async def test_name_that_cannot_be_resolved_is_no_config_error(
+async def test_name_that_cannot_be_resolved_is_a_config_error_that_allows_a_restart(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resolve = socket.getaddrinfo
@@ -133,14 +133,14 @@ async def test_name_that_cannot_be_resolved_is_no_config_error(
         return resolve(host, port, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", without_names)
-    with pytest.raises(AddressInUse, match="no name server"):
-        await start("one", bind=("localhost", 0))
-    with pytest.raises(Unavailable, match="no name server"):
-        await start("one", advertise=("localhost", 0))
+    for setting in ("bind", "advertise"):
+        with pytest.raises(ConfigError, match="no name server") as caught:
+            await start("one", **{setting: ("localhost", 0)})
+        assert exit_code_of(caught.value) == 1
 
 
-async def test_bind_to_address_that_machine_lacks_is_no_config_error(start: Start) -> None:
-    with pytest.raises(AddressInUse, match=r"192\.0\.2\.1"):
+async def test_bind_to_address_of_another_machine_raises_config_error(start: Start) -> None:
+    with pytest.raises(ConfigError, match=r"192\.0\.2\.1"):
         await start("one", bind=("192.0.2.1", 0))
 
 

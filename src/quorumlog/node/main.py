@@ -90,7 +90,7 @@ def run_to_end(
 
 
 def exit_code_of(error: QuorumlogError) -> int:
-    if isinstance(error, ConfigError):
+    if isinstance(error, ConfigError) and not error._may_be_temporary:
         return WRONG_CONFIGURATION
     if isinstance(error, NodeRemoved | WrongCluster):
         return NOT_A_MEMBER

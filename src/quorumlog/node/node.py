@@ -215,8 +215,7 @@ class Node(KeepsFormerNames):
         Raises:
             LogLocked, UnusableDirectory, Corrupt, DiskFull: the data directory cannot be used.
             AddressInUse: a port cannot be used.
-            Unavailable: the name in ``gossip_advertise`` cannot be resolved.
-            ConfigError: a key file or a certificate is invalid.
+            ConfigError: a key file or a certificate is invalid, or a gossip address is unknown.
             WrongCluster: an earlier start has found that another cluster has this address.
             Closed: the node was closed.
         """
