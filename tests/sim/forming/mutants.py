@@ -140,7 +140,7 @@ def _joins_despite_proposal(round_: Any) -> Any:
         promise, seen = self.identity.accepted, [m.tags["cluster"] for m in self._alive()]
         if promise is not None and any(seen):
             self.identity = replace(self.identity, accepted=None)
-            await self._join(*self._clusters())
+            await self._join(next(filter(None, seen)))
             if not self.identity.cluster_id:
                 self.identity = replace(self.identity, accepted=promise)
         else:
