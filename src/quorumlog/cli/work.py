@@ -189,7 +189,7 @@ def work(
     settings: str | None,
     **options: Any,
 ) -> None:
-    """Call a Python function for each record of a queue, group or checkpoint.
+    """Call a Python function for each job or record.
 
     MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
     job. An `async def` handler runs in the event loop, and a synchronous one in threads. The job is
