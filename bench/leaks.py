@@ -11,6 +11,7 @@ import asyncio
 import gc
 import inspect
 import itertools
+import multiprocessing
 import os
 import sys
 import tempfile
@@ -173,19 +174,33 @@ class Growth:
     second_half_cpu_s: float
 
 
-async def measure(case: str, address: str, folder: Path, count: int, settle_s: float) -> Growth:
-    """Run ``case`` ``count`` times, after a warm-up."""
+def measure(case: str, address: str, folder: Path, count: int, settle_s: float) -> Growth:
+    """Run ``case`` ``count`` times, after a warm-up. The census counts all objects of a process, so
+    the case gets its own."""
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        return pool.apply(_run, (case, address, folder, count, settle_s))
+
+
+def _run(case: str, address: str, folder: Path, count: int, settle_s: float) -> Growth:
+    return asyncio.run(_measure(case, address, folder, count, settle_s))
+
+
+async def _measure(case: str, address: str, folder: Path, count: int, settle_s: float) -> Growth:
     kind, api, ending = case.split("/")
     scene = Scene(address, folder, api == "asyncio")
     async with AsyncExitStack() as stack:
         client = await _enter(stack, scene.call("connect", address))
         await _result(client.list_topics())
         scene = replace(scene, client=client)
+        lasting = _client_threads()
 
         async def cpu_s_of(times: int) -> float:
             began_s = time.process_time()
             for _ in range(times):
                 await _use_once(KINDS[kind], scene, closes=ending == "closed")
+                # Clients whose closes overlap would each leave an idle event loop.
+                for thread in _client_threads() - lasting if kind == "client" else ():
+                    thread.join(settle_s)
             return time.process_time() - began_s
 
         await cpu_s_of(max(count // 10, 10))
@@ -193,6 +208,10 @@ async def measure(case: str, address: str, folder: Path, count: int, settle_s: f
         first_s, second_s = await cpu_s_of(count // 2), await cpu_s_of(count // 2)
         leaked = await _lasting_growth(before, count // 2, settle_s)
         return Growth(leaked, _resident_bytes() - before_bytes, first_s, second_s)
+
+
+def _client_threads() -> set[threading.Thread]:
+    return {each for each in threading.enumerate() if each.name == "quorumlog-client"}
 
 
 async def _enter(stack: AsyncExitStack, made: Any) -> Any:
@@ -232,7 +251,7 @@ def main() -> None:
         prepare(address)
         print(f"{'case':32} {'growth':>12}  CPU time of each half")
         for case in cases:
-            growth = asyncio.run(measure(case, address, Path(folder), arguments.count, _SETTLE_S))
+            growth = measure(case, address, Path(folder), arguments.count, _SETTLE_S)
             has_leaks |= bool(growth.leaked)
             print(
                 f"{case:32} {growth.resident_bytes // 1024:8} KiB "

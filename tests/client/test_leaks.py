@@ -1,6 +1,5 @@
 """Closed and dropped objects leave no objects, tasks, threads or descriptors behind."""
 
-import asyncio
 import sys
 
 import pytest
@@ -25,11 +24,11 @@ def marked(case):
 
 @pytest.mark.parametrize("case", [marked(case) for case in leaks.CASES])
 def test_an_object_leaves_nothing_behind(case, address, tmp_path):
-    growth = asyncio.run(leaks.measure(case, address, tmp_path, count=12, settle_s=30))
+    growth = leaks.measure(case, address, tmp_path, count=12, settle_s=30)
     assert growth.leaked == {}
 
 
 @pytest.mark.slow
 def test_objects_that_stay_open_are_found(address, tmp_path):
-    measuring = leaks.measure("lease/sync/dropped", address, tmp_path, count=12, settle_s=0)
-    assert asyncio.run(measuring).leaked["AsyncLease"] == 12
+    growth = leaks.measure("lease/sync/dropped", address, tmp_path, count=12, settle_s=0)
+    assert growth.leaked["AsyncLease"] == 12
