@@ -429,7 +429,7 @@ class GroupHost:
     ) -> Replica:
         """Open the group's log, or create it, and take part in the group.
 
-        A damaged log is quarantined and replaced by an empty one, which grants no votes until it is
+        A damaged log is quarantined and replaced by an empty one, which cannot lead until it is
         complete again (:mod:`quorumlog.replication.catch_up.resync`). The same happens if the
         directory is missing (:mod:`quorumlog.replication.group_list`).
 

@@ -11,7 +11,7 @@ a later leader has replaced them. The replay then fails, as the open of a damage
 
 A journal that is damaged, missing or outdated is *lost*. Any replica may then lack batches that it
 has acknowledged. So each one gets the marker of :mod:`quorumlog.replication.catch_up.resync`: it
-keeps its log, but does not vote until it has caught up.
+keeps its log, but has no full vote until it has caught up.
 """
 
 from collections.abc import Callable
@@ -431,7 +431,7 @@ class JournalFiles:
         _log.error(
             "journal_lost",
             error=error.damage,
-            effect="the replicas of this node do not vote until they have caught up",
+            effect="the replicas of this node cannot lead until they have caught up",
         )
         marker = ResyncMarker(self._clock.wall_ms(), 0, f"{_LOST}: {error.damage}")
         for group in groups_in(disk, paths.groups):

@@ -16,7 +16,7 @@ Without the last resort, one of several replicas gets only repairs that lose not
 node copies the rest from the others.
 
 A log without its end looks whole once the traces of that end are removed. So a marker is written
-first, and removed last. With it the replica does not vote, and the next repair continues.
+first, and removed last. With it the replica cannot lead, and the next repair continues.
 """
 
 from contextlib import closing, suppress
