@@ -138,9 +138,17 @@ class Opener:
             for files in taken:
                 # An error of this close must not replace the original one.
                 with suppress(StorageError):
-                    files.close()
+                    await self._close(files)
             raise
         return self._make_replica(group, spec, opened, found, members, configurations)
+
+    async def _close(self, files: OpenedFiles) -> None:
+        try:
+            closing = self._executor.run(files.close)
+        except RuntimeError:
+            files.close()  # the node has stopped its threads, so the loop serves nobody
+        else:
+            await finish(closing)
 
     async def _read(
         self, group: RaftGroupId, spec: GroupSpec, log: Log, machine_state: MachineState
