@@ -13,9 +13,9 @@ offset  size  field     meaning
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, DiskFull, InvalidArgument, LogFenced
 from quorumlog.log.segments.disk_errors import is_full, shortage_of
 from quorumlog.log.segments.paths import parent_of

@@ -35,13 +35,13 @@ configuration:
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import MAX_BODY_BYTES
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.ports import Disk
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import Index, Offset, Term
@@ -72,7 +72,7 @@ _DIGITS = 20
 _EVERYTHING: Final = (1 << 64) - 1
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class LogOrigin:
     """The start of a log, and what its first batch continues. The fields are those of the table
     above."""
@@ -84,7 +84,7 @@ class LogOrigin:
     start_offset: Offset
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class StateSnapshot:
     """The state after all committed batches through ``index``. The fields are those of the table
     above.
@@ -102,7 +102,7 @@ class StateSnapshot:
     origin: LogOrigin | None = None
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class FoundSnapshot:
     """The newest valid snapshot, and the errors of newer ones."""
 

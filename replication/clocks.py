@@ -17,10 +17,10 @@ offset  size  field         meaning
 """
 
 import struct
+from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 

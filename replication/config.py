@@ -1,9 +1,8 @@
 """Settings of the replicas of one node."""
 
-from dataclasses import InitVar, field
+from dataclasses import InitVar, dataclass, field
 from math import inf
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.journal.config import JournalConfig

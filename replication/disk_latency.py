@@ -21,10 +21,10 @@ A later version may be longer. Its first five bytes have the same meaning.
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from math import exp
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness

@@ -19,11 +19,11 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, DiskFull, LogFenced
 from quorumlog.ports import Executor
 from quorumlog.replication.group_files import GroupFiles

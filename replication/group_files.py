@@ -5,10 +5,10 @@ Every call blocks.
 
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile

@@ -12,11 +12,10 @@ from another replica and is ahead of the log, and takes effect when the log has 
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.log import Log

@@ -1,9 +1,9 @@
 """The state machine of a Raft group: a deterministic function of the committed batches."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.types import Index, Offset
 

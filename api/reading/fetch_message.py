@@ -9,10 +9,9 @@ The batches of a response cover every offset up to ``next_offset``: a GAP batch 
 batches that compaction has removed, or whose transaction was aborted.
 """
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.values import Fetch
 from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.varints import Encodings, varint

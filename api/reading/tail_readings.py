@@ -36,11 +36,10 @@ order.
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import aclosing, suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.api.reading.fetch_message import FetchMessage, encode_response
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits

@@ -1,9 +1,9 @@
 """Describes records that a backup, a restore or an import does not have."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)

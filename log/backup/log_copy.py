@@ -23,11 +23,10 @@ A copy can catch up with its log later. That costs only what was appended or com
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.config import LogConfig

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.cleaning.compaction_pass import CompactionContext, OnRemoved, Pass, Totals
 from quorumlog.log.cleaning.compaction_plan import (

@@ -10,9 +10,9 @@ MiB.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, InvalidBatch
 from quorumlog.log.cleaning.compaction_plan import (
     NO_HORIZON,

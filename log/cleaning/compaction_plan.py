@@ -22,10 +22,10 @@ There, the horizon of a segment only says which tombstones were removed from it.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence, Set
+from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent
 from quorumlog.protocol.retention import Retention

@@ -1,10 +1,10 @@
 """The periodic maintenance of a log: retention, then compaction."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges

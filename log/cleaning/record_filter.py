@@ -4,12 +4,11 @@ All functions are pure. Index, offset, term and timestamp of the remaining recor
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.format.batch import (

@@ -7,10 +7,10 @@ kept.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 

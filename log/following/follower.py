@@ -19,10 +19,10 @@ Not all durable batches of a replica are committed: its readers stop at the comm
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter

@@ -33,13 +33,13 @@ flag SPARSE it contains ``record_count`` records. With ``CODEC_KAFKA``, it has K
 
 import struct
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import MAX_BATCH_BYTES, Buffer, Index, Offset, Term
 
 MAGIC: Final = int.from_bytes(b"QLB\x01", "little")
@@ -105,7 +105,9 @@ class Kind(IntEnum):
     """Replaces batches of one term that compaction has removed. Has no body."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+# These three classes are never changed, but not frozen: a frozen dataclass sets each field by a
+# call, so that creating a header would take 1 microsecond instead of 0.15.
+@dataclass(slots=True, unsafe_hash=True)
 class BatchHeader:
     """The decoded fields of a header, without the magic and its own checksum."""
 
@@ -163,7 +165,7 @@ class BatchHeader:
         return fields + _CRC.pack(crc32c(fields))
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Draft:
     """A batch as the producer made it, before the leader assigns its index and offset."""
 
@@ -205,7 +207,7 @@ class Draft:
         return Batch(BatchHeader(*values), fields + _pack_crc(crc32c(fields)), self.body)
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Batch:
     """A batch with its index and offset. ``head`` is the encoded header. The buffers never
     change."""

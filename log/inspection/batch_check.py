@@ -1,11 +1,10 @@
 """Checks batches whose checksums are correct."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, Corrupt, InvalidBatch, ProtocolError, StorageError
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import (

@@ -1,10 +1,9 @@
 """Damage of a log, as values that verify, repair and the scrubber share."""
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.types import Index, Offset, Term
 
 

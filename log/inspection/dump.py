@@ -2,9 +2,8 @@
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
     Corrupt,

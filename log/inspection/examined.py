@@ -1,9 +1,8 @@
 """The task and the result of the examination of a segment, as values."""
 
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.inspection.batch_check import Counts
 from quorumlog.log.inspection.damage import ORIGIN, Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.inventory import SegmentFile

@@ -2,11 +2,10 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.opening.install import DRAFT_NAME, find_damage, install_index_of, is_emptied

@@ -1,6 +1,7 @@
 """Checks the journal of a node, which has the last batches of its replicas. Changes nothing."""
 
-from quorumlog._dataclasses import dataclass
+from dataclasses import dataclass
+
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError
 from quorumlog.log.format.batch import decode_fields
 from quorumlog.log.inspection.batch_check import BatchCheck

@@ -1,9 +1,8 @@
 """The result of verifying one log."""
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.inspection.batch_check import Counts
 from quorumlog.log.inspection.damage import ORIGIN, Finding, Severity
 from quorumlog.log.inspection.examined import Examined

@@ -8,13 +8,12 @@ place.
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from threading import Event
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import DiskFull, InvariantViolation, LogLocked, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind

@@ -4,10 +4,9 @@
 """
 
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.format.batch import MAX_GAP
 from quorumlog.log.inspection.damage import ORIGIN, Point, Span
 from quorumlog.log.inspection.survey import Run

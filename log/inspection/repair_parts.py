@@ -1,8 +1,7 @@
 """Segments from the point of view of a repair plan."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.inspection.damage import Flaw, Point
 from quorumlog.log.inspection.examined import Examined, point_at
 from quorumlog.log.inspection.survey import Run

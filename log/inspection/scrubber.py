@@ -9,9 +9,9 @@ for segments that have not been read for a long time.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, ConfigError, Corrupt, LogFenced, StorageError
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine

@@ -16,12 +16,11 @@ to continue the log. Here batch 3 has a damaged header, and one of its records c
 """
 
 from collections.abc import Callable
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, MAGIC, Fields, decode_fields
 from quorumlog.log.inspection.damage import ORIGIN, Point

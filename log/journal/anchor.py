@@ -22,12 +22,11 @@ offset  size  field        meaning
 import struct
 from collections.abc import Mapping
 from contextlib import closing
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Disk
 from quorumlog.types import Index, RaftGroupId, Term

@@ -6,9 +6,9 @@ segment. The mark lags by one flush, so after a power failure these may have bee
 
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind
 from quorumlog.log.journal.anchor import Anchor, JournalPaths, load_anchor

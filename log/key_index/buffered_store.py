@@ -19,13 +19,12 @@ again.
 """
 
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from heapq import merge
 from itertools import groupby, islice
 from threading import Lock
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError
 from quorumlog.log.key_index.key_filter import KeyFilter
 from quorumlog.log.key_index.store import (

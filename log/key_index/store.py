@@ -11,10 +11,9 @@ because it never saw all records in it.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.types import Index, Offset
 
 

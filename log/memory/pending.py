@@ -2,15 +2,15 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from quorumlog.log.format.batch import Batch, BatchHeader
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.types import Index, Offset
 
 
-@fast_dataclass(frozen=False, slots=True)
+@dataclass(slots=True)
 class Limits:
     """Everything through ``commit_floor`` is committed, and everything before ``start_offset`` is
     deleted, according to the owner of the log. A flush overwrites the limits of the one before."""
@@ -19,7 +19,7 @@ class Limits:
     start_offset: Offset
 
 
-@fast_dataclass(frozen=False, slots=True)
+@dataclass(slots=True)
 class AppendWork:
     """Write ``batches``, at least one, at ``byte_position`` of ``segment``. ``is_deferred``: some
     of them were given to a journal."""
@@ -39,7 +39,7 @@ class AppendWork:
         del self.batches[bisect_left(self.batches, from_index, key=_index_of) :]
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class RollWork:
     """Seal ``sealed``, which ends at ``end`` and has ``index``. Create the file of ``segment``."""
 
@@ -53,7 +53,7 @@ class RollWork:
         return self.segment.first_index
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class TruncateWork:
     """Remove the segments ``removed``, and cut ``segment`` at ``byte_position``, after batch
     ``before``.
@@ -71,7 +71,7 @@ class TruncateWork:
         return self.before.next_index
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class RemakeWork:
     """Replace the last segment, which has no batches, by ``segment``, which has another header."""
 

@@ -11,11 +11,10 @@ message have to count too, even after their own logs have dropped them.
 """
 
 from collections import deque
-from dataclasses import field
+from dataclasses import dataclass, field
 from threading import Lock
 from typing import Final
 
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.memory.state import LogState
 
 NODE_BYTES: Final = 128 * 1024 * 1024
@@ -31,7 +30,7 @@ _GENERATIONS: Final = 32
 longer. With more, the list of a long tail would be copied more often."""
 
 
-@fast_dataclass(frozen=False, slots=True)
+@dataclass(slots=True)
 class _Generation:
     """Batches that expire together. ``next_indexes`` has the index after them, for each log."""
 

@@ -12,14 +12,12 @@ before the next segment was created.
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import HEADER_SIZE, BatchHeader
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.opening.completeness import (
     check_compacted,
     check_no_lone_index,
@@ -88,7 +86,7 @@ class RecoveryReport:
     was_created: bool = False
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Recovered:
     """The state of an opened log: its segments, its end, and the open file of the last segment."""
 

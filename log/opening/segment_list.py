@@ -23,12 +23,12 @@ import sys
 from array import array
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.lock_signature import was_open_in_release_0_1
 from quorumlog.log.segments.paths import LIST_NAME
 from quorumlog.ports import Disk
@@ -47,7 +47,7 @@ _ENTRY_BYTES: Final = 24
 _MAX_BYTES: Final = 1 << 30
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Listed:
     """The contents of the list, see the table above. Missing fields are zero or empty."""
 

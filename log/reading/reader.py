@@ -15,6 +15,7 @@ read.
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from quorumlog.errors import Corrupt, InvariantViolation, ProtocolError
@@ -27,7 +28,6 @@ from quorumlog.log.format.batch import (
     decode_header,
     header_of,
 )
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.scan import (
     Span,
@@ -71,7 +71,7 @@ class Fetched(NamedTuple):
     is_plain: bool = False
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Range:
     """The range to read: from the batch that covers ``first_index`` to that of ``last_index``.
 

@@ -24,11 +24,10 @@ before the segment.
 """
 
 import struct
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Final
 
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.segments.slots import SlotPair
 from quorumlog.ports import File, Readable
 from quorumlog.types import Index, Offset, Term
@@ -43,7 +42,7 @@ MARKS_END: Final = SlotPair(_MAGIC, MARKS_START, _MARK.size).end
 """The byte position after the pages of the mark."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Mark:
     """How far a segment is known to be durable.
 

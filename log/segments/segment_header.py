@@ -20,12 +20,12 @@ offset  size  field              meaning
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import Corrupt
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Index, Offset, Term
 
 _MAGIC = b"QLS\x01"
@@ -44,7 +44,7 @@ MAX_KEY_ID_BYTES: Final = 32
 SALT_BYTES: Final = 32
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class KeyStamp:
     """The key with which a segment is encrypted, see :mod:`quorumlog.log.segments.cipher`."""
 
@@ -53,7 +53,7 @@ class KeyStamp:
     tag: bytes
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class SegmentHeader:
     """The fields of the header. ``key`` is None unless the segment is encrypted."""
 

@@ -28,11 +28,11 @@ import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.log.format.batch import BatchHeader
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.ports import File
 from quorumlog.types import Buffer
 
@@ -44,7 +44,7 @@ _WIDTH = 8
 _NO_END = 2**64
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Seal:
     """Identifies the segment of an index file, and the state of that segment."""
 
@@ -55,7 +55,7 @@ class Seal:
     end: int
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Entry:
     """The byte position of a batch, with its index, base offset, timestamp and term."""
 

@@ -3,12 +3,12 @@ start."""
 
 import sys
 from collections.abc import Callable
+from dataclasses import dataclass
 from threading import Lock
 from typing import TypeVar
 
 from quorumlog.errors import DiskFull, IncompleteLog, QuorumlogError
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.memory.pending import (
     AppendWork,
     Limits,
@@ -28,7 +28,7 @@ from quorumlog.types import Index, Offset, Term
 T = TypeVar("T")
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Flushed:
     """The last batch that is as durable as the ``fsync`` setting promises."""
 

@@ -2,14 +2,13 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from threading import Lock
 from typing import Final
 
 from quorumlog.errors import Corrupt, DiskFull, IncompleteLog, StorageError
 from quorumlog.log.format.batch import HEADER_SIZE
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.opening.interrupted_operations import replace_segments
 from quorumlog.log.opening.segment_list import forget_list
@@ -28,7 +27,7 @@ _FEW_SEGMENTS: Final = 32
 """Describing this many takes about as long as handing the work to another thread."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SegmentInfo:
     """Information about a segment. Ranges are half-open.
 
@@ -63,7 +62,7 @@ class SegmentInfo:
     is_active: bool
 
 
-@fast_dataclass(frozen=False, slots=True)
+@dataclass(slots=True)
 class _Replacement:
     """A compacted file that is replacing the segments ``old``.
 

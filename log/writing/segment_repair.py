@@ -12,10 +12,9 @@ Matching).
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, BatchHeader

@@ -17,9 +17,9 @@ type  message       fields
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.log.state_snapshot import MAX_SNAPSHOT_BYTES
 from quorumlog.types import Buffer, Index, Term

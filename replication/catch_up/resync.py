@@ -27,11 +27,11 @@ offset  size  field     meaning
 
 import struct
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import VOTE_LOST, HardState, HardStateFile
 from quorumlog.log.opening.install import install_index_of

@@ -1,11 +1,11 @@
 """Sends the leader's state to followers that need batches which its log no longer has."""
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.replication.catch_up.messages import (

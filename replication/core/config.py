@@ -1,8 +1,8 @@
 """Settings of a Raft group."""
 
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES
 

@@ -1,10 +1,10 @@
 """How a follower adds the batches of its leader to its log (Raft §5.3; figure 2, AppendEntries)."""
 
 from bisect import bisect_left
+from dataclasses import dataclass
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, gap_batch
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Configurations, Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
@@ -12,7 +12,7 @@ from quorumlog.replication.core.progress import find_conflict_by_term
 from quorumlog.types import Index
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Accepted:
     """The result of a request."""
 

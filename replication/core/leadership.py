@@ -12,11 +12,11 @@ has followed it.
 """
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 from math import inf
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvariantViolation, Unavailable
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, size_of
 from quorumlog.replication.core.config import RaftConfig

@@ -28,9 +28,9 @@ If the voters do not change, no joint configuration is needed: C_new is appended
 
 import struct
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, InvariantViolation, ProtocolError
 from quorumlog.types import Buffer, Index, NodeId
 

@@ -4,11 +4,10 @@ A message does not contain its sender, because the transport knows it.
 ``quorumlog.replication.wire`` encodes them.
 """
 
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.core.quorum import Vote
 from quorumlog.types import Index, Term
 
@@ -47,7 +46,7 @@ class VoteResponse:
         return Vote.WEAK if self.weak else Vote.GRANTED
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class AppendRequest:
     """AppendEntries. Without batches it is a heartbeat, or a probe for the point where the logs
     agree.
@@ -74,7 +73,7 @@ class AppendRequest:
         return Index(last.index + last.index_count - 1)
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class AppendResponse:
     """Says what is durable at the sender. The acknowledgement of other batches waits for a flush.
 

@@ -15,8 +15,8 @@ own log with the term in the response. Each round trip skips whole terms on both
 """
 
 from collections import deque
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.types import Index, NodeId
 

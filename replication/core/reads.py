@@ -20,9 +20,9 @@ has sent it has no lease again in that term.
 """
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Overloaded
 from quorumlog.types import Index
 

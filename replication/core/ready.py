@@ -1,7 +1,7 @@
 """The output of the core: what the driver has to do, in order."""
 
-from quorumlog._dataclasses import dataclass
-from quorumlog.log.format.fast_dataclass import fast_dataclass
+from dataclasses import dataclass
+
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import Message
@@ -71,7 +71,7 @@ Event = (
 )
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Ready:
     """Everything that is new since the last Ready.
 

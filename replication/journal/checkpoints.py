@@ -10,10 +10,10 @@ groups flush their own logs.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.journal.files import JournalFiles

@@ -1,8 +1,8 @@
 """The limits of a node's journal."""
 
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 
 MAX_ROUND_BYTES: Final = 1024 * 1024

@@ -16,12 +16,11 @@ keeps its log, but has no full vote until it has caught up.
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft, Kind

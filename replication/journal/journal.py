@@ -10,11 +10,11 @@ If a round fails, nothing is acknowledged, and its members flush their own logs.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.batch import Batch

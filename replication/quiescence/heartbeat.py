@@ -36,10 +36,10 @@ notices that this process has sent to the receiver. Releases before 0.4 ignore i
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Buffer, Index, RaftGroupId, Term
 
 HEARTBEAT_GROUP: Final = RaftGroupId((1 << 64) - 1)
@@ -61,7 +61,7 @@ _U32: Final = (1 << 32) - 1
 _NO_ECHO: Final = _U64
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class QuiescedGroup:
     """The announcement that a Raft group is quiesced, with the term and the commit index of its
     leader."""
@@ -71,7 +71,7 @@ class QuiescedGroup:
     commit_index: Index
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class UnquiescedGroup:
     """The announcement that a Raft group is no longer quiesced."""
 
@@ -79,7 +79,7 @@ class UnquiescedGroup:
     announced_in: int = 0
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Heartbeat:
     """The message that one node sends to another for all their Raft groups."""
 

@@ -21,11 +21,11 @@ import asyncio
 import struct
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from itertools import starmap
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.quiescence.heartbeat import MAX_ENTRIES, NOTICE_GROUP
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
@@ -43,7 +43,7 @@ Notice = tuple[RaftGroupId, Term, Index]
 """Group, term and commit index. It is a plain tuple, because nearly every batch makes one."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Notices:
     """One message with commit notices."""
 

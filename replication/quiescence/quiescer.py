@@ -13,10 +13,10 @@ even these heartbeats less often.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Clock
 from quorumlog.replication.config import ReplicationConfig

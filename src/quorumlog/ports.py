@@ -6,11 +6,10 @@ tests. Only the real implementations use the operating system.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 

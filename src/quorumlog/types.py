@@ -1,14 +1,13 @@
 """The basic types and limits. Separate types keep offsets, Raft indexes and terms apart."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
 from functools import cache, partial
 from types import GenericAlias, MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 if TYPE_CHECKING:

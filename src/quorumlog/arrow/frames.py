@@ -17,7 +17,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, Protocol
@@ -25,7 +25,6 @@ from typing import Any, Final, NamedTuple, Protocol
 import numpy as np
 import pyarrow as pa
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.arrow.json_columns import FIRST_ROWS, JsonColumns, MisfitRow
 from quorumlog.arrow.one_pass import OnePassReader
 from quorumlog.arrow.record_arrays import HEADERS, array_of, decode

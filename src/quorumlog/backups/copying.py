@@ -25,11 +25,10 @@ The *manifest* describes a backup. Its ``point_ms`` is the start of the last pas
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 import quorumlog
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.subject_key_files import omitted_key_files

@@ -26,10 +26,8 @@ Each reference is looked at a constant number of times.
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
-
-from quorumlog._dataclasses import dataclass
 
 UNKNOWN: Final = -1
 """The Raft group of all partitions that the restored metadata does not have yet. Its log is shorter

@@ -7,11 +7,10 @@ tables continue from the backup (``tables/restoring.py``).
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.uploads import find_uploads
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.model import Topic

@@ -39,9 +39,9 @@ and repeats the whole client state, so that the log may lose the commands before
 """
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cut import UNKNOWN, Outline, Place, Reference
 from quorumlog.backups.kafka_transactions.traces import GroupTrace, PartitionTrace, TableTrace
 from quorumlog.backups.selection import Copy

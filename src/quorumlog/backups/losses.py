@@ -10,8 +10,8 @@ a surviving node. A *move* gives a partition a replica on another node.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import ONLY_UPLOADED, Uploads, find_uploads, summary_of

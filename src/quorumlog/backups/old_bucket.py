@@ -13,10 +13,9 @@ the result of the restore lacks, with the reason for the user. ``name`` is that 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.uploads import Uploads
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject

@@ -23,11 +23,10 @@ got all of it from the leader again.
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import read_metadata
 from quorumlog.backups.copying import identity_in, is_node, joined_workers_in
 from quorumlog.backups.losses import partial_note

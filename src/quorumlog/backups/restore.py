@@ -20,12 +20,11 @@ with only new nodes follows the copied batches, in a new term.
 import os
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import (
     SCRATCH,
     copy_states,

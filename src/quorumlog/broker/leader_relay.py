@@ -6,12 +6,11 @@ serve it, and none forwards it again, so a request cannot go in circles.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle
 from typing import Final, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.broker.response_memory import (

@@ -4,11 +4,11 @@ Only ``max_record_bytes`` is a setting of the node, and the other limits keep th
 Clients learn that setting with the metadata, and check the sizes of records before they send them.
 """
 
+from dataclasses import dataclass
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     CodecUnavailable,
     ConfigError,

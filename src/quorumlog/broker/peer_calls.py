@@ -13,14 +13,13 @@ new method needs no code here, and none in a transport. The transports are subcl
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvariantViolation, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level, level_text

@@ -1,13 +1,11 @@
 """The arguments and results of the calls of ``Broker``."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.log.format.batch import without_holes
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.ports import Member
 from quorumlog.types import (
@@ -53,7 +51,7 @@ class Isolation(Enum):
     ask for ``read_uncommitted``. The batches keep their flag."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ProduceAck:
     """The offset of the first record of a committed batch, and when the leader appended it."""
 
@@ -70,7 +68,7 @@ class CheckpointAck:
     previous_consumer_id: int = 0
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class KeyedAck:
     """The acknowledgement of a keyed append: a :class:`ProduceAck` with the version of each record
     that has a key. ``is_duplicate`` is set if an earlier request has appended the records."""
@@ -81,7 +79,7 @@ class KeyedAck:
     is_duplicate: bool = False
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RecordPage:
     """Some records of a key. ``has_more``: there may be more after them."""
 
@@ -97,7 +95,7 @@ class KeyPage:
     next_after: bytes | None
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Fetch:
     """The result of a read.
 

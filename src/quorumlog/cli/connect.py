@@ -17,13 +17,12 @@ import asyncio
 import math
 import os
 from collections.abc import Callable, Coroutine
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.cli.context_file import Access, load_contexts
 
 if TYPE_CHECKING:

@@ -14,11 +14,10 @@ import stat
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
 from quorumlog.quoting import shell_word

@@ -19,12 +19,12 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 from click.core import ParameterSource
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,

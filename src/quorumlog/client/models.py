@@ -12,11 +12,10 @@ fail together.
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Generic, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import TopicConfig

@@ -28,10 +28,9 @@ import signal
 import sys
 import threading
 from contextlib import ExitStack, suppress
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.runtime import unpatched
 from quorumlog.runtime.affinity import at_fork

@@ -20,10 +20,10 @@ import mmap
 import os
 import sys
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.directory.connector import connector_of
 from quorumlog.client.known_store import KnownStore

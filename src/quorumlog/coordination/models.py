@@ -1,9 +1,8 @@
 """The values that tables and locks return."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, NamedTuple
-
-from quorumlog._dataclasses import dataclass
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

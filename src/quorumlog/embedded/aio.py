@@ -28,12 +28,12 @@ from collections.abc import (
 )
 from contextlib import suppress
 from copy import copy
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog

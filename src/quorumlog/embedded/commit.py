@@ -10,12 +10,12 @@ from _thread import LockType
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from threading import Lock, get_ident, main_thread
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongContext, WrongExpectedOffset
 from quorumlog.log.format.batch import Batch, Draft

@@ -23,12 +23,12 @@ index keeps its entries. If a record has an id that the log has already, the che
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain, starmap
 from threading import Lock, get_ident, main_thread
 from typing import Final, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (

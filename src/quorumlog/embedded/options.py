@@ -9,9 +9,9 @@ without those modules.
 
 import os
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL

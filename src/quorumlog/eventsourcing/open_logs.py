@@ -7,10 +7,10 @@ of them is closed or no longer exists.
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from threading import Lock
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.runtime.affinity import at_fork

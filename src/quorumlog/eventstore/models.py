@@ -1,12 +1,11 @@
 """What an event store takes and returns."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord

@@ -8,11 +8,10 @@ and import it, for which the command prints the options of an :class:`Excerpt`.
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import tzinfo
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.types import RecordData
 

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.api.reading.plain_records import PlainRecords
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.broker.leader_relay import RETRY_BUDGET_S

@@ -5,10 +5,10 @@ import inspect
 import random
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.handlers.defaults import DEFAULT_BATCH_WAIT_S
 from quorumlog.handlers.failures import with_message, without_records

@@ -7,13 +7,13 @@ import gc
 import socket
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import AddressInUse, WrongContext
 from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
 from quorumlog.net.loop_pool import GRPC_LOOPS, is_grpc_polling

@@ -3,11 +3,10 @@ precedence."""
 
 import os
 from collections.abc import Collection, Mapping
-from dataclasses import field, fields
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVELS
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S

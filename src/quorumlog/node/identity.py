@@ -14,10 +14,9 @@ certain others. The *feature level* is the release whose commands and formats a 
 import json
 import uuid
 from collections.abc import Callable
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk

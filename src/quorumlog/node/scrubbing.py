@@ -3,11 +3,11 @@
 import asyncio
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from threading import Event
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, LogFenced
 from quorumlog.log.inspection.damage import Severity
 from quorumlog.log.inspection.scrubber import (

@@ -1,6 +1,7 @@
 """What a cluster tells a caller about permissions."""
 
-from quorumlog._dataclasses import dataclass
+from dataclasses import dataclass
+
 from quorumlog.permissions.rules import Rule
 from quorumlog.permissions.subjects import SubjectRule
 from quorumlog.permissions.tokens import Token

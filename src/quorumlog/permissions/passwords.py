@@ -15,10 +15,9 @@ import hmac
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 
 HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}

@@ -7,9 +7,9 @@ import os
 import re
 import secrets
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.permissions.rules import check_principal
 from quorumlog.protocol.names import check_name

@@ -2,11 +2,11 @@
 
 import heapq
 from concurrent.futures import Future
+from dataclasses import dataclass
 from itertools import count
 from threading import Lock
 from typing import Final, Literal
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.scalars import argument

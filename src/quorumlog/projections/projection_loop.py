@@ -16,9 +16,9 @@ events before the failed one are then applied again, and the failed one is tried
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
     ForeignReadModel,

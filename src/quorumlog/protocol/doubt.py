@@ -14,10 +14,10 @@ attempts are then *fenced*: the leader refuses them if they still arrive.
 
 import secrets
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     Closed,
     DiskFull,

@@ -1,8 +1,8 @@
 """How far a consumer group or queue is in one partition."""
 
 from collections.abc import Container
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol.pending_jobs import CHUNK, HOLDER, PLACE, states_in
 
 

@@ -23,10 +23,10 @@ chunk is its first offset divided by 64, and a ``Source`` is the partition that 
 
 import struct
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import starmap
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol.group_keys import Source
 
 CHUNK: Final = 64

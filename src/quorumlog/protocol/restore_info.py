@@ -1,6 +1,6 @@
 """The origin of a cluster that was restored from backups."""
 
-from quorumlog._dataclasses import dataclass
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

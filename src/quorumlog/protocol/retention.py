@@ -1,8 +1,8 @@
 """The retention limits of a log or a partition."""
 
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.scalars import convert_fields
 

@@ -21,9 +21,9 @@ offset  size  field        meaning
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final, Self
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replicated.machine import MAX_COMMAND_BYTES

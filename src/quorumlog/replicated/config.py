@@ -2,9 +2,9 @@
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
 from quorumlog.net.addresses import check_can_be_dialled, parse_address

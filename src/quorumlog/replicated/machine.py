@@ -2,9 +2,8 @@
 ``Group``, which it uses."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Final, Protocol
-
-from quorumlog._dataclasses import dataclass
 
 MAX_COMMAND_BYTES: Final = 1024 * 1024
 """Maximum size of a command."""

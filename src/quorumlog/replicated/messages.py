@@ -17,10 +17,10 @@ An outcome has one byte for the :class:`Verdict`, 8 bytes for the index at which
 """
 
 import struct
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, Refused
 from quorumlog.types import Index
 

@@ -32,9 +32,9 @@ replicas must drop the same results at the same index, so the limits are constan
 
 import struct
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.types import Index

@@ -7,10 +7,9 @@ share writes and messages between nodes, however many of them wait.
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.runtime.calling_thread import is_in_loop
 

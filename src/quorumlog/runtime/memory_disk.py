@@ -11,11 +11,10 @@ does nothing.
 import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from threading import Lock
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.ports import Space
 from quorumlog.types import Buffer
 

@@ -1,9 +1,7 @@
 """The queue of a lock. No operation visits all of its leases."""
 
 from bisect import bisect_left, insort
-from dataclasses import field
-
-from quorumlog._dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)

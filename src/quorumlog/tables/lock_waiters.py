@@ -3,10 +3,9 @@
 import asyncio
 from bisect import bisect_right
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.tables.state import TableState
 
 _OBSERVER: Final = 0

@@ -11,10 +11,8 @@ and answers with :meth:`Request.respond`.
 import pickle
 import socket
 import threading
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, Final
-
-from quorumlog._dataclasses import dataclass
 
 _SIZE_BYTES: Final = 4
 

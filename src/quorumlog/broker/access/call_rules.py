@@ -17,10 +17,10 @@ The Kafka port uses this module too. Its CreateTopics takes its needs from the r
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.access import costs, denials
 from quorumlog.broker.access.denials import EVENTS, Allows
 from quorumlog.broker.access.denials import Need as Need

@@ -8,10 +8,10 @@ permissions. *Metadata* here means the headers of a gRPC call.
 import hmac
 import json
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple
 from urllib.parse import quote
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.subjects import subject_text
 from quorumlog.permissions.tokens import bearer, node_token, token_in

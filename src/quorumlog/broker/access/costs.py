@@ -10,9 +10,9 @@ A quota applies to a *principal*, the identity of a caller, or to a prefix of na
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.quotas import GROUP_TABLES
 from quorumlog.types import DEFAULT_TOPIC
 

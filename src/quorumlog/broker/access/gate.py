@@ -7,11 +7,10 @@ change, or a token expires. So most checks are one lookup in a set.
 import asyncio
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.call_rules import Need
 from quorumlog.broker.access.callers import Caller, Credentials, NodeTokens

@@ -6,8 +6,8 @@ of a partition are its replicas and the targets of its moves.
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_6
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState

@@ -22,10 +22,9 @@ or tables. Its ``identify`` brings this node's metadata up to date, and returns 
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topic_guard import TopicGuard

@@ -14,12 +14,11 @@ the partitions for ``rejoin_ms``, so that a restart moves nothing.
 
 import asyncio
 from collections.abc import Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.balance import balanced
 from quorumlog.broker.groups.control import control, rows_of
 from quorumlog.broker.groups.ports import Layout, Topics

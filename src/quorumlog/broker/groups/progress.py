@@ -11,9 +11,8 @@ not finished. Each of these keys is a *chunk*, with the states of up to 64 conse
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import rows_in_pages, rows_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source

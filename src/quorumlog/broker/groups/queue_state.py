@@ -47,11 +47,10 @@ is *lost* if its lease ends while it holds records. These get the flag ``WAS_LOS
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import rows_in_pages, value_of
 from quorumlog.broker.groups.delayed import Delayed, Times, clock_of
 from quorumlog.broker.groups.key_order import KeyOrder

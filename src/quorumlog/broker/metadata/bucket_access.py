@@ -9,10 +9,9 @@ if the node is neither unfit nor unconfirmed (see the attributes of :class:`Buck
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machines_of

@@ -13,9 +13,9 @@ A node computes its own limits, for partitions and for the connections of each p
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.broker.metadata.state import MetadataState

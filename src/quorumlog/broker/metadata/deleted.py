@@ -9,9 +9,9 @@ reserved name, so clients do not see it, and it is purged if the restore never e
 """
 
 from collections.abc import Callable, Container, Iterable
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.errors import InvalidArgument, UnsafeChange

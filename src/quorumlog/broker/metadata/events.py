@@ -4,7 +4,8 @@ A command reports its own changes. When a node installs a snapshot instead, the 
 derive the same changes from the states before and after.
 """
 
-from quorumlog._dataclasses import dataclass
+from dataclasses import dataclass
+
 from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, Topic
 
 

@@ -1,11 +1,10 @@
 """The nodes, topics, partitions and settings in the metadata, and the checks of their values."""
 
 from collections.abc import Mapping
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.topic_config import TopicConfig

@@ -17,11 +17,10 @@ among the new ones, so the machine still has one vote in each majority.
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.errors import InvalidArgument, InvariantViolation, UnsafeChange
 from quorumlog.protocol.workers import is_part_of, machine_of, machines_of

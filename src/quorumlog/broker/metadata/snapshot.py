@@ -49,10 +49,9 @@ checksum.
 
 import json
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, astuple, field
+from dataclasses import asdict, astuple, dataclass, field
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.deleted import DeletedTopic
 from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, parse_level
 from quorumlog.broker.metadata.model import (

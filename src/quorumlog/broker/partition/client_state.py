@@ -17,11 +17,10 @@ offset  size  field              meaning (little-endian)
 
 import struct
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.types import Buffer, Offset
 

@@ -13,9 +13,9 @@ offset  size  field              meaning (little-endian)
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import Draft, Kind

@@ -10,9 +10,9 @@ The result of one read of a key is a *page*. :mod:`.key_index` keeps the pages h
 import asyncio
 from collections import OrderedDict
 from collections.abc import Hashable
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord
 
 MAX_BYTES: Final = 4 * 1024 * 1024
@@ -27,7 +27,7 @@ _OVERHEAD_BYTES: Final = 200
 """What Python needs for a record or a key, in addition to its bytes."""
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class KnownPage:
     """All records that a read of a key has found, oldest first.
 

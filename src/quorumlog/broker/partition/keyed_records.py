@@ -11,10 +11,10 @@ was appended.
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.key_lookups import LookupNeeded, after_lookups
 from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.broker.partition.client_state import (
@@ -32,7 +33,6 @@ from quorumlog.errors import (
     StaleFencingToken,
 )
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from quorumlog.log.format.transaction_end import TransactionEnd
 
 
-@fast_dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class LedPartition:
     """A partition that this node leads: its replica and its state machine.
 

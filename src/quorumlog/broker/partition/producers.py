@@ -8,10 +8,10 @@ the previous one ended.
 
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.producer_snapshot import (
     MAX_PRODUCERS,
     REMEMBERED_BATCHES,

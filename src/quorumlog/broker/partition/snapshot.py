@@ -23,9 +23,9 @@ stores the bytes adds a checksum.
 """
 
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
 from quorumlog.broker.partition.client_state_commands import (
     ClientStateCommand,

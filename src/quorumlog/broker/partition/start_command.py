@@ -37,10 +37,9 @@ that it recognises their retries. It forgets all batches before the first of the
 import struct
 import zlib
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
 from quorumlog.broker.partition.compaction_state import (
     COMPACTION_STATE_BYTES,

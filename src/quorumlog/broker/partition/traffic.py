@@ -4,11 +4,9 @@ The counters only grow. The metrics and the rates of the console each take the d
 own last reading, so they do not disturb each other.
 """
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from operator import sub
 from typing import Final
-
-from quorumlog._dataclasses import dataclass
 
 _MAX_FETCHED_RECORDS: Final = 100_000_000
 """No fetch has so many."""

@@ -21,11 +21,10 @@ batches that it has acknowledged.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.events import Change, PartitionChanged, PartitionRemoved
 from quorumlog.broker.metadata.model import PartitionInfo

@@ -11,11 +11,10 @@ the call with which a node asks another one for the disk space of its replicas.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId, RaftGroupId
 

@@ -5,9 +5,8 @@ knows its voters during a change, and whether a node is up while its replica is 
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId, RaftGroupId
 

@@ -1,9 +1,9 @@
 """The progress of replacing failed nodes."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import StrEnum
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId

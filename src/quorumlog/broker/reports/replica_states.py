@@ -12,11 +12,10 @@ replica's own node takes precedence.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.reports.bucket import MAX_REASON_CHARACTERS
 from quorumlog.broker.reports.held_back import HeldBack
 from quorumlog.protocol._pb import peer_pb2

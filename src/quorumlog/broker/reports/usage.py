@@ -6,12 +6,11 @@ topics by the Raft group of their first partition. Traffic is counted in interva
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import chain
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.reports.bucket import BucketReport, bucket_message, bucket_report_of
 from quorumlog.ports import Space
 from quorumlog.protocol._pb import peer_pb2

@@ -15,9 +15,9 @@ after the move. ``broker/admin/cluster.py`` also reads ``shortages``, to refuse 
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.usage import Usage

@@ -10,11 +10,10 @@ them, unless the caller accepts that.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replica_states import (

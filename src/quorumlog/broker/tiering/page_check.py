@@ -17,11 +17,10 @@ restored cluster may find only the successors of what its catalog lists, and the
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.broker.tiering.objects import Extent, decode_head, key_name_of
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject, listed_objects

@@ -8,9 +8,9 @@ the bucket may not be the cluster's. A restore uses the class too, without that 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger

@@ -21,13 +21,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,

@@ -12,9 +12,9 @@ repeated command continues. A *bad row* is one that cannot become a record.
 import hashlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.cli.records.read_ahead import ReadAhead
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange, RecordTooLarge
 from quorumlog.files.importing import sample

@@ -7,12 +7,11 @@ a repeated command skips the records that were imported already.
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache, partial
 
 import click
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.output import print_note
 from quorumlog.files.rows import Notify, ReadOptions

@@ -5,9 +5,9 @@ takes these calls, and a call goes to one node after the other until one respond
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin.cluster import AdminClient
 from quorumlog.client.arguments import checks_arguments, count_of
 from quorumlog.client.transport import QUOTAS_SERVICE

@@ -8,12 +8,12 @@ event loop takes all that have gathered in one *visit*.
 import asyncio
 from collections import deque
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from threading import get_ident
 from typing import Any, Final, Generic
 from weakref import proxy
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.producing.callbacks import OnDelivery, default_callback
 from quorumlog.client.producing.handler_outputs import CallbackOutput
 from quorumlog.client.producing.producer import Producer

@@ -3,11 +3,11 @@
 import weakref
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue

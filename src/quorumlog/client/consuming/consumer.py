@@ -7,10 +7,10 @@ of positions that the cluster stores. ``RecordSource`` has the iteration itself.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Generic
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consuming.consumed import ConsumedBatch

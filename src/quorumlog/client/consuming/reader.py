@@ -14,11 +14,11 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
 from quorumlog.client.consuming.fetch_calls import fetch_request

@@ -21,9 +21,9 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.topic_finder import MAX_TOPICS, TopicFinder

@@ -35,12 +35,11 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 from weakref import ref
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
 from quorumlog.client.consuming.record_pages import RecordCursor

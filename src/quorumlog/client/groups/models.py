@@ -1,9 +1,8 @@
 """The values that groups and queues return."""
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 
 

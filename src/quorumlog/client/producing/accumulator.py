@@ -3,11 +3,11 @@ its acknowledgement."""
 
 import asyncio
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.client.producing.callbacks import Calls, OnDelivery
 from quorumlog.errors import QuorumlogError

@@ -7,10 +7,10 @@ failure means for it.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from time import perf_counter
 from typing import Final, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import OutputBarrier

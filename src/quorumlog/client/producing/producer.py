@@ -18,13 +18,13 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from threading import get_ident
 from types import TracebackType
 from typing import Any, Final, Generic, Protocol
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.defaults import (
     DEFAULT_BATCH_BYTES,

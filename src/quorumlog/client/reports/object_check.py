@@ -14,10 +14,9 @@ A partition is identified by the number of its Raft group, which is ``group`` in
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.models import cluster_info

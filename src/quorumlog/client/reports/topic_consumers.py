@@ -11,10 +11,9 @@ It fetches no record. So it needs no permission to read the topic, and does not 
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.groups.admin import TABLES, Kind, groups_among
 from quorumlog.client.groups.joining import position_key

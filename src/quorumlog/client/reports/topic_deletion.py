@@ -1,8 +1,8 @@
 """Tells whether, until when and how a topic that was just deleted can be brought back."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.reports.documents import Document
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.quoting import command_line

@@ -17,13 +17,12 @@ A *topic id* tells a topic from an earlier one with the same name. ``ANY_TOPIC``
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes, attempt_limit_s
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up

@@ -11,12 +11,11 @@ an option that they must not lose needs a method of its own, or a feature level.
 
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.transport import (
     ADMIN_SERVICE,
     BACKUPS_SERVICE,

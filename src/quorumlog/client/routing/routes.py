@@ -15,9 +15,9 @@ outdated metadata is recognised and ignored.
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, is_from_leader
 from quorumlog.client.transport import ADMIN_SERVICE

@@ -23,14 +23,13 @@ The store for threads uses these coroutines too. Each call that can wait goes th
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
 from typing import Any, Final, Generic
 from uuid import UUID
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     FailedVersion,
     OutcomeUnknown,

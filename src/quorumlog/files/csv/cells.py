@@ -13,11 +13,10 @@ before its line end, so a program may still be writing it.
 import csv
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.csv.layout import (
     HEADER_ADVICE,

@@ -11,11 +11,10 @@ on its way, so it keeps all its digits.
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from typing import Final, Literal, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.rows import Notify, ReadOptions, json_string, key_of_number, shown
 from quorumlog.files.times import Time, order_shown_by, parse_time

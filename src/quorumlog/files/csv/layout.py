@@ -12,11 +12,10 @@ of a row is its number of cells.
 import csv
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.rows import Notify, ReadOptions, check_fields, shown
 from quorumlog.files.source import Source

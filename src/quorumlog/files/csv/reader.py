@@ -13,10 +13,10 @@ a record: the reader reports it and goes on. The *shape* of a cell is a class su
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.csv.cells import CellBlock, Cells
 from quorumlog.files.csv.column_types import ColumnType, Survey, choose_types, place_of_cell

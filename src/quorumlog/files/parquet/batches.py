@@ -11,13 +11,13 @@ applies to its estimated size as JSON.
 import base64
 import io
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import IO, Any, Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 from pyarrow import types
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 
 _BATCH_BYTES: Final = 1024 * 1024

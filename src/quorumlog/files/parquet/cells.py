@@ -16,6 +16,7 @@ import base64
 import json
 import math
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from decimal import Decimal
 from itertools import islice
 from typing import Any, Final
@@ -23,7 +24,6 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.files.parquet.batches import ParquetFile, Values
 from quorumlog.files.parquet.times import (
     clock_text,

@@ -13,12 +13,12 @@ later refuses the file, or sets the row aside. Rows are numbered from 1.
 import base64
 import json
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import cache
 from typing import Final
 
 import pyarrow as pa
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.fields import EventTimes, first_step, key_of, not_scalar, text_at
 from quorumlog.files.parquet.batches import Batch, ParquetFile

@@ -17,9 +17,9 @@ a short program would never reach an interval, so it does this work before it st
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from typing import Any
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.client.transport import Peeked

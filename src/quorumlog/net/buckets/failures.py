@@ -9,9 +9,9 @@ are the codes of S3, Google and Azure for each kind of failure.
 """
 
 import re
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.ports import BucketRefused, ObjectArchived
 

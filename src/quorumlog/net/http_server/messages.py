@@ -1,10 +1,9 @@
 """What a handler gets and returns, and the limits of the server."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, NamedTuple, Protocol
-
-from quorumlog._dataclasses import dataclass
 
 
 class Response(NamedTuple):

@@ -11,9 +11,9 @@ inside TLS. So one port serves both kinds of calls while a cluster changes to TL
 
 import asyncio
 import re
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tls.certificates import Certificates

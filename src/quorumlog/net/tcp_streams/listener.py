@@ -10,9 +10,9 @@ import errno
 import secrets
 import ssl
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import AddressInUse, ProtocolError
 from quorumlog.net.addresses import listening_socket, parse_address
 from quorumlog.net.tcp_streams.connection import TcpConnection

@@ -15,10 +15,10 @@ import ssl
 import sys
 import tempfile
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.net.tls.pem import Certificate, Pem, authorities_of, certificates_in, joined, key_in
 from quorumlog.net.tls.settings import Tls

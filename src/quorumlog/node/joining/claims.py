@@ -9,10 +9,9 @@ restored cluster never yields, so no stray node can stop it.
 """
 
 import json
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import WrongCluster
 from quorumlog.ports import Disk
 from quorumlog.quoting import command_line, shell_word

@@ -14,10 +14,9 @@ import hashlib
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.members.claim_check import is_address
 from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING

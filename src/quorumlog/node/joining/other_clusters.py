@@ -12,9 +12,9 @@ stops. ``claims.py`` decides whether this node yields to a claim.
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, Introduction, PeerCalls
 from quorumlog.broker.reconcilers.members.claim_check import is_address

@@ -17,13 +17,12 @@ the number of names, a metric has one series with the label ``OTHER`` for all fu
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from statistics import linear_regression
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.transaction_values import MANY_ABORTED, MAX_ABORTED
 from quorumlog.broker.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
 from quorumlog.node.metrics import families as f

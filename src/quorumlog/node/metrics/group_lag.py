@@ -24,9 +24,9 @@ import asyncio
 import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import scopes_of
 from quorumlog.broker.groups.progress import GroupProgress, read_progress
 from quorumlog.broker.limits import MAX_POSITIONS

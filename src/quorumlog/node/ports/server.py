@@ -1,12 +1,12 @@
 """The gRPC server of a node, with all services on one port."""
 
+from dataclasses import dataclass
 from typing import Final
 
 import grpc
 from grpc_reflection.v1alpha import reflection
 
 import quorumlog
-from quorumlog._dataclasses import dataclass
 from quorumlog.api.admin_service import AskProblems
 from quorumlog.api.health_service import HEALTH, HealthService
 from quorumlog.api.peers.calls import GrpcPeerCalls

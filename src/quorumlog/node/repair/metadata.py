@@ -7,10 +7,9 @@ is newer than this state becomes a topic of its own, so that its records stay re
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo, Topic

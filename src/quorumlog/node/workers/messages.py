@@ -11,10 +11,8 @@ opened its partitions, and it is ready for clients.
 """
 
 import json
-from dataclasses import asdict, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
-
-from quorumlog._dataclasses import dataclass
 
 REPORT_INTERVAL_S: Final = 0.25
 

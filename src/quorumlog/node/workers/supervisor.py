@@ -21,10 +21,9 @@ import socket
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.discovery.seeds import MAX_SEEDS
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.node.config import NodeConfig

@@ -13,8 +13,8 @@ A *manifest* describes one backup. It has an entry for the log of each Raft grou
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import catalog_in_backup
 from quorumlog.backups.cluster.restoring.point import Point

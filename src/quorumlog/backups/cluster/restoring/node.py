@@ -22,10 +22,9 @@ needs for the rest (``later``). Without ``later``, the result is exactly one bac
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import last_command
 from quorumlog.backups.cluster.restoring.new_objects import fingerprint_of, write_objects

@@ -7,13 +7,12 @@ text has the fields of :class:`Plan` and a checksum, with numbers in hexadecimal
     BACKUP.TIME_MS.RESTORE_MS.NONCE.NODES.NUMBER.CHECKSUM
 """
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from random import Random
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.types import NodeId
 

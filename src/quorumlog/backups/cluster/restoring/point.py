@@ -33,10 +33,10 @@ batch that takes the place of removed batches.
 
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.catalogs import starts_in_backup
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch

@@ -21,10 +21,9 @@ partition has in object storage.
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.api.backup_service import origin_message
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.catalogs import last_command, start_command_in, with_command

@@ -29,7 +29,7 @@ import json
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import takewhile
 from random import Random
@@ -37,7 +37,6 @@ from typing import Any, Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.tiering.objects import Extent
 from quorumlog.errors import Corrupt, UnusableDirectory

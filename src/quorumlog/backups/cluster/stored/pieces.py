@@ -11,11 +11,10 @@ lists its objects, in *pages*. ``restoring/partition.py`` chooses the pieces tha
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.manifest import Boundary, ObjectCopy, Offsets, holes_in
 from quorumlog.broker.tiering.catalog import Catalog

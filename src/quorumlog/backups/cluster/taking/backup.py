@@ -26,14 +26,13 @@ runs of batches, snapshots and objects. A *pack* is one object that joins many s
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
 from random import Random
 from typing import Final
 
 import quorumlog
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import ClusterCalls, Read, is_transient, name_of
 from quorumlog.backups.cluster.stored.archive import COMPLETE, UNFINISHED, Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch

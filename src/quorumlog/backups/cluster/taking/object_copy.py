@@ -19,11 +19,10 @@ A backup that copies everything again takes an object whose original is lost fro
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import ClusterCalls, Read
 from quorumlog.backups.cluster.catalogs import catalog_at_node
 from quorumlog.backups.cluster.stored.archive import Archive

@@ -6,9 +6,9 @@ the oldest one is not.
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch
 from quorumlog.backups.cluster.stored.manifest import LogEntry, Manifest, Offsets, holes_in, time_of

@@ -26,12 +26,11 @@ That folder is not this cluster's to change, so the operator has to remove it.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.catalog_writer import CatalogWriter

@@ -10,9 +10,9 @@ As a leader it could not serve old records, so it hands the leadership to a fit 
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.status.gossip_view import RUNNING, GossipView

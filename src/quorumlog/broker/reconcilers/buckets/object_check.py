@@ -25,10 +25,9 @@ reconcilers, and ``node_metrics.py`` calls ``count_lost`` for the metric of lost
 """
 
 from collections.abc import Iterator
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.reconcilers.buckets.identity import BucketIdentity

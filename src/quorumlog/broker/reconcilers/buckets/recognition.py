@@ -19,9 +19,9 @@ once its verdict is that its bucket is right. Only a confirmed node uploads or d
 """
 
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.bucket import BucketFault, BucketReport, process_of
 from quorumlog.broker.status.safety import names_of

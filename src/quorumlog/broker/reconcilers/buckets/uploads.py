@@ -23,11 +23,10 @@ all that was committed before its term.
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.uploaded import catalog_of, stable_offset_of

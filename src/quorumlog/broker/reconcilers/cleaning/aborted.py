@@ -14,11 +14,11 @@ bucket needs no step, because uploads leave the aborted batches out.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.transaction_values import MANY_ABORTED, MAX_ABORTED, Purge
 from quorumlog.broker.partition.uploaded import stable_offset_of
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition

@@ -16,11 +16,10 @@ takes one pass, and comes first, because the partition refuses transactions if i
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.compaction_state import CompactionState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.reconcilers.cleaning.retention import BUSY_INTERVAL_S, RetentionConfig

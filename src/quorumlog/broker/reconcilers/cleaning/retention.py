@@ -15,11 +15,10 @@ The controller of every node calls :meth:`RetentionReconciler.reconcile` in a lo
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import is_full, stable_offset_of, start_of
 from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges

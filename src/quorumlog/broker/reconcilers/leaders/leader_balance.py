@@ -12,9 +12,9 @@ A leadership is *returned* if this node leads again after a transfer, or has nev
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import ConfigError, QuorumlogError

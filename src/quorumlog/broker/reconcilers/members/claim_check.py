@@ -7,9 +7,9 @@ process at that address has confirmed it.
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import QuorumlogError

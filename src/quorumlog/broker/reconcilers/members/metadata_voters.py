@@ -8,9 +8,9 @@ in docs/design/metadata.md.
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo

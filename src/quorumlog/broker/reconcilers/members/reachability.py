@@ -17,10 +17,9 @@ others for their results, but it detects this itself.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.capacity import REMEDY
 from quorumlog.broker.peer_calls import Introduction, Unreachable
 from quorumlog.errors import QuorumlogError

@@ -16,9 +16,9 @@ A node is *active* unless an operator drains or removes it. Only active nodes ge
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.model import MembershipStatus

@@ -30,11 +30,11 @@ Each worker counts as a node here. The workers of one *machine* share its disk.
 import math
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.bucket_access import ALL_NODES, BucketAccess
 from quorumlog.broker.metadata.capacity import descriptors_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic

@@ -9,9 +9,9 @@ sizes once a second, and keeps a :class:`Verdict` on each of its moves.
 """
 
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo

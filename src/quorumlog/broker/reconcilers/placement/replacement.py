@@ -19,10 +19,9 @@ If the node returns, the reassignments that are not complete are reverted.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.capacity import DESCRIPTORS_PER_PARTITION, free_descriptors

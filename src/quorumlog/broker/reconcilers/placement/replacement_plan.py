@@ -6,10 +6,9 @@ with one replica fewer recovers when the node returns, or when an operator repla
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Reassignment, apart_from, evacuation
 from quorumlog.broker.metadata.state import MetadataState
