@@ -1,13 +1,13 @@
 """``quorumlog.v1.Admin``: the calls of operators, and the metadata by which clients find leaders.
 
 The handlers convert between messages and the values of the broker. Changes are decided in
-``broker/admin/``. The reports ``Status`` and ``DescribeTopic`` combine three sources: this node's
+``admin/``. The reports ``Status`` and ``DescribeTopic`` combine three sources: this node's
 copy of the metadata, gossip, and what the other nodes answer when they are asked. ``api/admin/``
 has the code that fills those responses. A handler imports what only it needs, because a lone node
 may never get its call.
 
 ``api/services.py`` registers each method under its name in ``quorumlog.proto``. Before a handler
-runs, the caller has passed the rule of that method (``broker/access/call_rules.py``).
+runs, the caller has passed the rule of that method (``access/call_rules.py``).
 
 ``broker.metadata`` raises Unavailable until a node that has just started has caught up.
 ``broker.known_metadata`` never raises, and may be old. The number of a topic's first Raft group,
@@ -20,6 +20,9 @@ from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from quorumlog.access.callers import Caller
+from quorumlog.access.gate import Gate
+from quorumlog.admin.topics import TopicAdmin
 from quorumlog.api.convert import (
     node_message,
     plan_message,
@@ -28,25 +31,13 @@ from quorumlog.api.convert import (
     settings_of,
     topic_message,
 )
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.growth import count_active
-from quorumlog.broker.metadata.model import NodeInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.usage import KEPT_INTERVALS, Usage
-from quorumlog.broker.status.gossip_view import (
-    EXPOSED_TAG,
-    PUBLIC_TAG,
-    RUNNING,
-    claims_of,
-    http_address_of,
-)
-from quorumlog.broker.values import ClusterView
 from quorumlog.errors import Unavailable
+from quorumlog.metadata.growth import count_active
+from quorumlog.metadata.model import NodeInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.values import ClusterView
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.releases import level_text
@@ -54,12 +45,21 @@ from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.status.gossip_view import (
+    EXPOSED_TAG,
+    PUBLIC_TAG,
+    RUNNING,
+    claims_of,
+    http_address_of,
+)
+from quorumlog.status.reports.replacements import Replacement
+from quorumlog.status.reports.usage import KEPT_INTERVALS, Usage
 from quorumlog.types import PAGE_BYTES, NodeId
 
 if TYPE_CHECKING:
+    from quorumlog.admin.cluster import ClusterAdmin
     from quorumlog.api.admin.open_transactions import OpenTransactions
-    from quorumlog.broker.admin.cluster import ClusterAdmin
-    from quorumlog.broker.transactions.node import NodeTransactions
+    from quorumlog.transactions.node import NodeTransactions
 
 
 AskProblems = Callable[
@@ -93,7 +93,7 @@ class AdminService:
     @cached_property
     def _cluster(self) -> "ClusterAdmin":
         """Imported at the first use, because the node of a ``file:`` address rarely needs it."""
-        from quorumlog.broker.admin.cluster import ClusterAdmin
+        from quorumlog.admin.cluster import ClusterAdmin
 
         return ClusterAdmin(self._broker)
 
@@ -185,7 +185,7 @@ class AdminService:
         """The topic as this node knows it, for an operator."""
         message = topic_message(self._broker, topic)
         if any(len(partition.target) == 2 for partition in topic.partitions):
-            from quorumlog.broker.status.redundancy import two_replicas_warning
+            from quorumlog.status.redundancy import two_replicas_warning
 
             warning = two_replicas_warning(topic, count_active(self._broker.metadata.nodes()))
             if warning is not None:
@@ -312,7 +312,7 @@ class AdminService:
             restored=_restore_message(metadata.restored),
         )
         if metadata.nodes():
-            from quorumlog.broker.metadata.level_raise import available_level
+            from quorumlog.metadata.level_raise import available_level
 
             status.feature_level = level_text(metadata.level)
             status.available_feature_level = level_text(available_level(metadata))

@@ -20,19 +20,19 @@ To restore one topic into a running cluster, the client calls:
 
 from typing import Final
 
+from quorumlog.access.callers import Caller
+from quorumlog.admin.metadata_commands import apply_command
+from quorumlog.admin.restored_topics import activate_topic, stage_topic
 from quorumlog.api.serving import holds
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.admin.restored_topics import activate_topic, stage_topic
 from quorumlog.broker.backups.object_reading import UNREADABLE
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
 from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 

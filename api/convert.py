@@ -17,9 +17,14 @@ from google.protobuf.message import Message
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.values import (
+from quorumlog.errors import (
+    ConditionFailed,
+    QuorumlogError,
+)
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
+from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
+from quorumlog.partition.values import (
     At,
     Earliest,
     KeyedAck,
@@ -29,16 +34,11 @@ from quorumlog.broker.values import (
     Since,
     Start,
 )
-from quorumlog.errors import (
-    ConditionFailed,
-    QuorumlogError,
-)
-from quorumlog.log.format.batch import Draft, Kind
-from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_config import kafka_edits_between
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
+from quorumlog.status.reports.replacements import Replacement
 from quorumlog.types import (
     ABSENT,
     PRESENT,
@@ -49,7 +49,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.broker.reconcilers.placement.balance import Plan
+    from quorumlog.control.placement.balance import Plan
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 

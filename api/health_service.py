@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from grpc_health.v1 import health_pb2
 
-from quorumlog.broker.access.callers import Caller
+from quorumlog.access.callers import Caller
 from quorumlog.errors import NodeTooOld, NotFound
 
 HEALTH: Final = health_pb2.DESCRIPTOR.services_by_name["Health"]

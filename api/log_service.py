@@ -29,6 +29,11 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog.access.call_rules import rule_of
+from quorumlog.access.callers import Caller
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.gate import Gate
+from quorumlog.access.quotas.rates import Rates
 from quorumlog.api.convert import (
     checkpoint_move_of,
     conditions_of,
@@ -45,16 +50,9 @@ from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
-from quorumlog.broker.access.call_rules import rule_of
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.checked_call import CheckedCall
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import MAX_POSITIONS, Limits
-from quorumlog.broker.quotas.rates import Rates
 from quorumlog.broker.response_memory import Hold
-from quorumlog.broker.values import At
-from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
     ConditionFailed,
     HistoryLost,
@@ -69,6 +67,8 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.partition.values import At
+from quorumlog.partition.values import Fetch as Fetched
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten

@@ -13,18 +13,17 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.access.needs import decide
-from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.access.callers import Caller
+from quorumlog.access.gate import Gate
+from quorumlog.access.needs import decide
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.model import NodeInfo
-from quorumlog.broker.metadata.permissions import check_rule_count
-from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.status.gossip_view import RUNNING, claims_of
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.model import NodeInfo
+from quorumlog.metadata.permissions import check_rule_count
+from quorumlog.metadata.proposer import wait_for_metadata
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import (
     ANONYMOUS,
@@ -35,6 +34,7 @@ from quorumlog.permissions.rules import (
 )
 from quorumlog.permissions.tokens import MAX_TTL_S
 from quorumlog.protocol._pb import permissions_pb2 as pb
+from quorumlog.status.gossip_view import RUNNING, claims_of
 from quorumlog.types import PAGE_BYTES
 
 AUTH_TAG: Final = "auth"

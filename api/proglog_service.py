@@ -14,24 +14,22 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
+from quorumlog.access.callers import Caller
+from quorumlog.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
+from quorumlog.admin.topics import creation
 from quorumlog.api.reading.plain_records import fetched_slices, held_slices
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
-from quorumlog.broker.admin.topics import creation
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.response_memory import (
     CallHold,
     Hold,
 )
 from quorumlog.broker.translation import NO_METHODS
-from quorumlog.broker.values import Fetch
 from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
@@ -42,6 +40,8 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.log.format.records import encode_record
+from quorumlog.metadata.proposer import wait_for_metadata
+from quorumlog.partition.values import Fetch
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics

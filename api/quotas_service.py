@@ -6,23 +6,23 @@ applies to. Each node knows only its own rates and connections. So the node that
 nodes may call, and combines their responses.
 
 The quota with the subject ``DEFAULT`` gives limits to principals, and has no use of its own. The
-permissions of ``caller`` are checked before a handler runs (``broker/access/call_rules.py``).
+permissions of ``caller`` are checked before a handler runs (``access/call_rules.py``).
 """
 
 import asyncio
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.access.callers import Caller
+from quorumlog.access.quotas.tenants import Tenants
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.model import NodeInfo
-from quorumlog.broker.metadata.quotas import MAX_QUOTAS
-from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
-from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.errors import InvalidArgument, NotFound
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.model import NodeInfo
+from quorumlog.metadata.quotas import MAX_QUOTAS
+from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
 from quorumlog.types import NodeId

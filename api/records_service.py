@@ -21,15 +21,13 @@ from functools import partial
 from itertools import count
 from typing import Final, TypeVar
 
+from quorumlog.access.callers import Caller
 from quorumlog.api.reading.plain_records import PlainRecords
 from quorumlog.api.reading.shared_tails import SharedTails
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
-from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.values import At, Earliest, Latest, ProduceAck, Since, Start
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -39,6 +37,8 @@ from quorumlog.errors import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.records import encode_fields
+from quorumlog.metadata.proposer import wait_for_metadata
+from quorumlog.partition.values import At, Earliest, Latest, ProduceAck, Since, Start
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import TopicId

@@ -14,7 +14,7 @@ A transaction can also write to other topics and tables. These writes are its *p
 commit, the table's leader sends them to the leaders of their targets with ``Deliver``.
 
 A request can also name one consumer group in the *shared table* of groups. It then goes to the
-leader of that table, and sees only the keys of the group (``broker/group_stores/shared.py``).
+leader of that table, and sees only the keys of the group (``groups/stores/shared.py``).
 
 The methods with capital letters are the calls of ``table.proto``. ``api/services.py`` creates the
 service. Most handlers ignore ``caller``, because permissions are checked before a handler runs.
@@ -33,21 +33,21 @@ from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from quorumlog.access.call_rules import rule_of
+from quorumlog.access.callers import Caller
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.denials import Allows, without_hidden
+from quorumlog.access.gate import Gate
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.writing.write_attempts import in_its_epoch
-from quorumlog.broker.access.call_rules import rule_of
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.checked_call import CheckedCall
-from quorumlog.broker.access.denials import Allows, without_hidden
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.log.format.records import content_size
+from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
 from quorumlog.permissions.rules import DESCRIBE, GROUP
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -70,9 +70,9 @@ from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.metrics import RequestMetrics
 
 if TYPE_CHECKING:
-    from quorumlog.broker.group_stores.shared import SharedGroup
-    from quorumlog.broker.transactions.node import NodeTransactions
+    from quorumlog.groups.stores.shared import SharedGroup
     from quorumlog.tables.server import Outcome, TableServer
+    from quorumlog.transactions.node import NodeTransactions
 
 TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
 _WRITE: Final = f"/{TABLES.full_name}/Write"
@@ -405,7 +405,7 @@ class TableService:
         await self._tables.seal(request.table, TopicId(request.topic_id))
         return pb.SealResponse()
 
-    # Only nodes call the next three, for Kafka's transactions (``broker/transactions/``).
+    # Only nodes call the next three, for Kafka's transactions (``transactions/``).
 
     async def ConfirmTransaction(
         self, request: pb.ConfirmTransactionRequest, caller: Caller

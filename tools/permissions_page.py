@@ -12,7 +12,7 @@ from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
 import quorumlog.node.ports.server  # noqa: F401  (it imports the descriptors of the other services)
-from quorumlog.broker.access.call_rules import (
+from quorumlog.access.call_rules import (
     MISSING_TOPIC,
     RULES,
     SOME_TOPIC,
@@ -20,8 +20,8 @@ from quorumlog.broker.access.call_rules import (
     CallRule,
     Need,
 )
-from quorumlog.broker.access.denials import EVENTS
-from quorumlog.broker.access.needs import permission_of
+from quorumlog.access.denials import EVENTS
+from quorumlog.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.protocol._pb import (  # noqa: F401  (a node imports these descriptors on demand)
     backup_pb2,

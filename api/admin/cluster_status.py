@@ -11,22 +11,22 @@ from itertools import combinations, islice
 from typing import Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
-from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reports.replica_states import (
+from quorumlog.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
+from quorumlog.metadata.levels import LEVEL_0_3
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.replication.host import REOPENING
+from quorumlog.status.redundancy import one_replica_warning, two_replicas_warning
+from quorumlog.status.reports.replica_states import (
     GroupView,
     ReplicaState,
     ReplicaStates,
     ReplicaView,
 )
-from quorumlog.broker.reports.usage import DiskFault, Usage
-from quorumlog.broker.status.redundancy import one_replica_warning, two_replicas_warning
-from quorumlog.broker.status.safety import names_of
-from quorumlog.broker.status.warnings import UNREACHABLE_S
-from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.replication.host import REOPENING
+from quorumlog.status.reports.usage import DiskFault, Usage
+from quorumlog.status.safety import names_of
+from quorumlog.status.warnings import UNREACHABLE_S
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024

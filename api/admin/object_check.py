@@ -18,10 +18,10 @@ reached in time. The caller is ``quorumlog cluster check-objects``.
 import asyncio
 from typing import Final
 
-from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
+from quorumlog.metadata.commands import BARRIER
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.tasks import for_each

@@ -1,6 +1,6 @@
 """Shows the open transactions of Kafka that hold readers back, in the responses of ``Admin``.
 
-The leaders of the partitions report them (``broker/reports/held_back.py``), but know only the
+The leaders of the partitions report them (``status/reports/held_back.py``), but know only the
 numbers of their producers. So the node that serves the call asks the coordinator for the
 transactional ids, and shows those that the caller may describe. For that reason, this problem is
 not found in each node's metrics as the others are.
@@ -13,18 +13,18 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Final
 
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.access.needs import check_need
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reports.held_back import HeldBack
-from quorumlog.broker.transactions.coordinator import Held
-from quorumlog.broker.transactions.node import NodeTransactions
+from quorumlog.access.callers import Caller
+from quorumlog.access.gate import Gate
+from quorumlog.access.needs import check_need
 from quorumlog.errors import PermissionDenied, QuorumlogError
+from quorumlog.metadata.state import MetadataState
 from quorumlog.permissions.rules import DESCRIBE, TRANSACTIONAL_ID
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.quoting import command_line, shell_word
+from quorumlog.status.reports.held_back import HeldBack
+from quorumlog.transactions.coordinator import Held
+from quorumlog.transactions.node import NodeTransactions
 
 PROBLEM: Final = "TransactionOpenTooLong"
 SEVERITY: Final = "warning"

@@ -2,15 +2,15 @@
 
 from typing import Final
 
-from quorumlog.broker.admin.partition_recovery import PartitionRecovery
-from quorumlog.broker.admin.recovery_plan import Step
+from quorumlog.admin.partition_recovery import PartitionRecovery
+from quorumlog.admin.recovery_plan import Step
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.safety import argument_for
 from quorumlog.errors import InvalidArgument
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
 from quorumlog.replication.catch_up.generations import Loss
+from quorumlog.status.safety import argument_for
 from quorumlog.types import PAGE_BYTES
 
 MAX_CONFIRMED: Final = 200

@@ -1,6 +1,6 @@
 """Puts sizes and rates into the responses of ``Admin``, for the command line and the console.
 
-The figures come from the ``Usage`` reports of the nodes (``broker/reports/usage.py``).
+The figures come from the ``Usage`` reports of the nodes (``status/reports/usage.py``).
 ``api/admin_service.py`` collects the reports for a request, and then calls this module. The reports
 name each partition by its Raft group, and count traffic in *intervals* of ``INTERVAL_S`` seconds.
 The size of a partition is that of its largest replica, and not the sum of its replicas.
@@ -8,8 +8,9 @@ The size of a partition is that of its largest replica, and not the sum of its r
 
 from collections.abc import Mapping
 
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.reports.usage import (
+from quorumlog.metadata.model import Topic
+from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.status.reports.usage import (
     INTERVAL_S,
     WIDTH,
     Series,
@@ -17,7 +18,6 @@ from quorumlog.broker.reports.usage import (
     largest_replicas,
     rates_of_topic,
 )
-from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import NodeId
 
 

@@ -14,8 +14,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from quorumlog.broker.access.callers import FORWARDED
-from quorumlog.broker.peer_calls import Introduction, PeerCalls, RemoteMethod, introduction_of
+from quorumlog.access.callers import FORWARDED
 from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,
@@ -31,6 +30,7 @@ from quorumlog.net.channels import (
     diagnosis_of,
     open_channel,
 )
+from quorumlog.net.peer_calls import Introduction, PeerCalls, RemoteMethod, introduction_of
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.net.tls.diagnosis import Diagnosis

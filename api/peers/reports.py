@@ -1,7 +1,7 @@
 """The methods of the Peer service with which other nodes ask this node about its state.
 
 Each method responds only for this node, and changes nothing. The node that asks combines the
-responses: see ``PeerCalls.ask_nodes`` and the modules of ``broker/status/``. A new method of the
+responses: see ``PeerCalls.ask_nodes`` and the modules of ``status/``. A new method of the
 service needs a handler with its name here.
 
 ``PeerService`` (``service.py``) takes each method that it does not define itself from this class.
@@ -10,18 +10,18 @@ The caller has been admitted before a handler runs, so no handler looks at ``cal
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.controller import Controller
+from quorumlog.access.callers import Caller
 from quorumlog.broker.limits import MAX_POSITIONS
-from quorumlog.broker.reports.led_groups import led_groups_reply
-from quorumlog.broker.reports.replacements import replacements_reply
-from quorumlog.broker.reports.replica_states import replica_states_reply
-from quorumlog.broker.reports.usage import usage_reply
-from quorumlog.broker.status.backlogs import backlogs_here, backlogs_reply
-from quorumlog.broker.status.survey import MAX_GROUPS
+from quorumlog.control.controller import Controller
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication.host import GroupHost
+from quorumlog.status.backlogs import backlogs_here, backlogs_reply
+from quorumlog.status.reports.led_groups import led_groups_reply
+from quorumlog.status.reports.replacements import replacements_reply
+from quorumlog.status.reports.replica_states import replica_states_reply
+from quorumlog.status.reports.usage import usage_reply
+from quorumlog.status.survey import MAX_GROUPS
 from quorumlog.types import RaftGroupId
 
 

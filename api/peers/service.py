@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.peer_calls import Introduction, introduction_message
+from quorumlog.access.callers import Caller
 from quorumlog.errors import OutcomeUnknown
+from quorumlog.net.peer_calls import Introduction, introduction_message
 from quorumlog.protocol._pb import peer_pb2
 
 if TYPE_CHECKING:

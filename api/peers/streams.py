@@ -21,7 +21,6 @@ from quorumlog.api.peers.frames import FORMAT
 from quorumlog.api.peers.link import FrameHandler, PeerLink
 from quorumlog.api.peers.lookout import watch_address
 from quorumlog.api.serving.grpc_caller import certificate_of
-from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import (
     DuplicateNode,
     InvariantViolation,
@@ -32,6 +31,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.net.channels import Metadata, open_channel, other_port, reader_of
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import Certificates

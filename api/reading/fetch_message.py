@@ -12,7 +12,7 @@ batches that compaction has removed, or whose transaction was aborted.
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.broker.values import Fetch
+from quorumlog.partition.values import Fetch
 from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.types import MAX_PACKED_BYTES, Buffer

@@ -3,7 +3,7 @@
 A client that follows a few event streams of a large topic needs that. It names them with
 *selectors*: a key, a prefix of keys, or the value of a header. It can add and remove selectors
 while the call runs. The replica wakes the stream when it applies a selected batch
-(``broker/partition/selections.py``). The stream keeps no batches: it reads them from the log when
+(``partition/selections.py``). The stream keeps no batches: it reads them from the log when
 its client has room. Three offsets tell it what to read::
 
     _offset               _read_until                  partition.offset
@@ -25,7 +25,6 @@ from typing import Final
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.response_memory import (
     CallHold,
     Hold,
@@ -34,6 +33,7 @@ from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.partition.selections import Selections
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long

@@ -40,14 +40,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog.access.quotas.rates import Rates
 from quorumlog.api.reading.fetch_message import FetchMessage, encode_response
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.partition.uploaded import stable_offset_of
-from quorumlog.broker.partition.watchers import Watcher, Watchers
-from quorumlog.broker.quotas.rates import Rates
 from quorumlog.broker.translation import needs_translation
 from quorumlog.errors import QuorumlogError
+from quorumlog.partition.uploaded import stable_offset_of
+from quorumlog.partition.watchers import Watcher, Watchers
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.heap import keep_freed_memory

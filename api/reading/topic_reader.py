@@ -22,9 +22,9 @@ from quorumlog.broker.response_memory import (
     CallHold,
     Hold,
 )
-from quorumlog.broker.values import Latest, Start
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.page_slices import PageSlice
+from quorumlog.partition.values import Latest, Start
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition
 from quorumlog.runtime.scheduler import Work, defer

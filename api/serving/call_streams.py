@@ -9,7 +9,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from time import perf_counter
 from typing import TypeVar
 
-from quorumlog.broker.access.callers import Caller
+from quorumlog.access.callers import Caller
 from quorumlog.runtime.metrics import Histogram
 
 Q = TypeVar("Q")

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 import grpc
 
-from quorumlog.broker.access.callers import (
+from quorumlog.access.callers import (
     FORWARDED,
     ON_BEHALF,
     PASSWORD_NAME,
@@ -29,7 +29,7 @@ from quorumlog.broker.access.callers import (
     Credentials,
     NodeTokens,
 )
-from quorumlog.broker.access.gate import Gate
+from quorumlog.access.gate import Gate
 from quorumlog.errors import Unauthenticated
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in

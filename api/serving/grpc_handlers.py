@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import grpc
 
+from quorumlog.access.call_rules import rule_of
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.gate import Gate
 from quorumlog.api.serving.duplex import AwaitedMessages, Messages, Send
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
 from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
 from quorumlog.api.serving.methods import Method, MethodTable
-from quorumlog.broker.access.call_rules import rule_of
-from quorumlog.broker.access.checked_call import CheckedCall
-from quorumlog.broker.access.gate import Gate
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
 from quorumlog.net.channels import TARGET_KEY, reader_of
 from quorumlog.net.rpc_status import status_of

@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import grpc
 
+from quorumlog.access.callers import RELAYED_FOR, NodeTokens
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.methods import Method
 from quorumlog.api.serving.relay_budget import RelayBudget
-from quorumlog.broker.access.callers import RELAYED_FOR, NodeTokens
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import Overloaded
+from quorumlog.metadata.state import MetadataState
 from quorumlog.net.channels import RELAY_OPTIONS, NodeChannel, reader_of
 from quorumlog.net.rpc_status import NOT_RELAYED, TrailingMetadata, is_not_connected
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY

@@ -10,7 +10,7 @@ from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumlog.broker.access.callers import Caller
+from quorumlog.access.callers import Caller
 from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, CallHold, Hold, ResponseMemory
 from quorumlog.errors import Overloaded
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -3,7 +3,7 @@
 gRPC, the sockets of a directory and the simulator all pass their calls to a ``Method``, so that
 none can leave out a check. Each call takes these steps:
 
-1. The caller is admitted by the rule of the method (``broker/access/call_rules.py``).
+1. The caller is admitted by the rule of the method (``access/call_rules.py``).
 2. Its connection is counted against its quota.
 3. The request is decoded. That comes after the admission, because decoding takes time and memory.
 4. The permissions that this request needs are checked.
@@ -14,7 +14,7 @@ A stream repeats steps 3 to 5 for each request.
 
 The *gate* authenticates callers and checks their permissions. The *tenants* hold this node's state
 for quotas: the open connections and the rates. A request *books* its cost in these rates, and its
-*turn* comes when the earlier bookings are paid off (``broker/quotas/rates.py``).
+*turn* comes when the earlier bookings are paid off (``access/quotas/rates.py``).
 """
 
 import asyncio
@@ -27,15 +27,15 @@ from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from quorumlog.access.call_rules import Callers, rule_of
+from quorumlog.access.callers import Caller
+from quorumlog.access.checked_call import CANCELLED, CheckedCall, reason_of
+from quorumlog.access.gate import Gate
+from quorumlog.access.quotas.connections import Peer
+from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
 from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
-from quorumlog.broker.access.call_rules import Callers, rule_of
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.checked_call import CANCELLED, CheckedCall, reason_of
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.quotas.connections import Peer
-from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics

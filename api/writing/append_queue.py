@@ -4,9 +4,9 @@ import asyncio
 from typing import Final
 
 from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Draft
+from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
 
 _BATCH_BYTES: Final = 1024 * 1024

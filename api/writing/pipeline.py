@@ -15,8 +15,8 @@ from typing import Final, Generic, TypeVar
 
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
+from quorumlog.partition.values import ProduceAck
 from quorumlog.runtime.metrics import Histogram
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_MESSAGE_BYTES

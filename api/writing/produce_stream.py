@@ -10,15 +10,15 @@ from operator import attrgetter
 from time import perf_counter
 from typing import Final
 
+from quorumlog.access.call_rules import produce_cost
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.quotas.rates import Rates, Turn
 from quorumlog.api.convert import draft_of, error_message
 from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
 from quorumlog.api.writing.produce_request import bad_pack
-from quorumlog.broker.access.call_rules import produce_cost
-from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.quotas.rates import Rates, Turn
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE
 from quorumlog.log.format.compression import stated_size

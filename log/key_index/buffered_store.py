@@ -6,7 +6,7 @@ log. Without this buffer, each read after an append would be a transaction of th
 full disk, the index could not be read at all.
 
 The embedded log (``embedded/keyed.py``) needs the buffer for both reasons. A node
-(``broker/partition/key_index.py``) needs it only for a full disk, and sets ``writes_through``.
+(``partition/key_index.py``) needs it only for a full disk, and sets ``writes_through``.
 
 A query joins the two layers. For one key, the memory has the newer versions:
 

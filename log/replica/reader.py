@@ -15,7 +15,7 @@ The segments of a node's replica are not all of it, and not all of them counts::
 An embedded log has no journal, and no batch of it is ever replaced.
 
 Two more things follow from the commands of a partition, which this package cannot decode: the
-aborted transactions (``broker/partition/transaction_outcomes.py``), and the records in object
+aborted transactions (``partition/transaction_outcomes.py``), and the records in object
 storage (``backups/uploads.py``). ``backups/node_files.py`` tells which replicas a node should have.
 """
 

@@ -217,7 +217,7 @@ if TYPE_CHECKING:
 
 __version__ = "0.6.0"
 
-sys.meta_path.insert(0, MovedModules())
+sys.meta_path.append(MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.
 import_module("quorumlog.runtime.program_end")
 

@@ -1,11 +1,12 @@
 """Keeps the import paths working that programs for earlier releases may use.
 
-``quorumlog/__init__.py`` puts a ``MovedModules`` into ``sys.meta_path``. An import of an old path,
-or of a module below it, then returns the module at the new path. When you move a module that a
-release has shown to users, add it to ``MOVED``.
+``quorumlog/__init__.py`` appends a ``MovedModules`` to ``sys.meta_path``, so Python asks it only
+for modules that it has not found. Forwarding files would need no finder, but there would be about
+200. When you move a module that a release has shown to users, add it to ``MOVED``.
 """
 
 import sys
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -20,7 +21,32 @@ MOVED: Final = {
     "tables._pb.table_pb2": "protocol._pb.table_pb2",
     "groups.headers": "protocol.job_headers",
     "groups.keys": "protocol.group_keys",
-    "groups": "broker.groups",
+    "broker._pb": "metadata._pb",
+    "broker.access": "access",
+    "broker.admin": "admin",
+    "broker.controller": "control.controller",
+    "broker.group_stores": "groups.stores",
+    "broker.groups": "groups",
+    "broker.metadata": "metadata",
+    "broker.partition.catalog_writer": "tiering.catalog_writer",
+    "broker.partition.kept_catalogs": "tiering.kept_catalogs",
+    "broker.partition": "partition",
+    "broker.peer_calls": "net.peer_calls",
+    "broker.quotas": "access.quotas",
+    "broker.reconcilers.buckets": "tiering",
+    "broker.reconcilers.cleaning": "cleaning",
+    "broker.reconcilers.open_partitions": "cleaning.open_partitions",
+    "broker.reconcilers": "control",
+    "broker.reports": "status.reports",
+    "broker.status": "status",
+    "broker.tiering.cache": "partition.bucket.cache",
+    "broker.tiering.catalog": "partition.bucket.catalog",
+    "broker.tiering.objects": "partition.bucket.objects",
+    "broker.tiering.reader": "partition.bucket.reader",
+    "broker.tiering.storage": "partition.bucket.storage",
+    "broker.tiering": "tiering",
+    "broker.transactions": "transactions",
+    "broker.values": "partition.values",
     "client.producer": "client.producing.producer",
     "client.consumer": "client.consuming.consumer",
     "client.deduplication": "client.producing.deduplication",
@@ -53,23 +79,15 @@ STUBS: Final = frozenset(
 )
 """Generated modules that releases up to 0.3 contained. An import now builds them."""
 
-_PREFIXES: Final = tuple(f"quorumlog.{old}" for old in MOVED)
-
 
 class MovedModules:
-    """A finder and loader for ``sys.meta_path``. Both paths lead to the same module object."""
+    """A finder and loader. The old path of a module leads to the same object as its new one."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if name in STUBS:
-            # As below, this class is a loader without deriving from importlib.abc.Loader.
-            return ModuleSpec(name, self)  # type: ignore[arg-type]
-        if name.startswith(_PREFIXES):  # every import of the program passes here
-            for old, new in MOVED.items():
-                if f"{name}.".startswith(f"quorumlog.{old}."):
-                    present = name.replace(f".{old}", f".{new}", 1)
-                    # Deriving from importlib.abc.Loader would import a dozen further modules.
-                    return ModuleSpec(name, self, origin=present)  # type: ignore[arg-type]
-        return None
+        if name not in STUBS and _present_name(name) == name:
+            return None
+        # Deriving from importlib.abc.Loader would import a dozen further modules.
+        return ModuleSpec(name, self)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None  # Python creates an empty module
@@ -80,5 +98,20 @@ class MovedModules:
             stubs = import_module("quorumlog.net.grpc_stubs").stubs_of(messages.DESCRIPTOR)
             vars(module).update(stubs)
             return
-        # Replace the empty module. An import returns what `sys.modules` has after this call.
-        sys.modules[module.__name__] = import_module(vars(module)["__spec__"].origin)
+        present = import_module(_present_name(module.__name__))
+        if hasattr(present, "__path__"):
+            # A package only forwards. With the real `__path__`, Python would find its files before
+            # it asks this finder, and load them a second time under their old names.
+            vars(module).update(
+                __path__=[], __getattr__=partial(getattr, present), __dir__=partial(dir, present)
+            )
+        else:
+            # An import returns what `sys.modules` has after this call.
+            sys.modules[module.__name__] = present
+
+
+def _present_name(name: str) -> str:
+    for old, new in MOVED.items():
+        if f"{name}.".startswith(f"quorumlog.{old}."):
+            return name.replace(f".{old}", f".{new}", 1)
+    return name

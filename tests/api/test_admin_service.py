@@ -2,16 +2,11 @@ import asyncio
 
 import pytest
 
+from quorumlog.access.callers import LOCAL_CALLER, Caller
+from quorumlog.admin import metadata_commands
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.log_service import LogService
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
-from quorumlog.broker.admin import metadata_commands
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.capacity import CAPACITY_TAG
-from quorumlog.broker.peer_calls import Unreachable
-from quorumlog.broker.reports.replica_states import ReplicaState, ReplicaView
-from quorumlog.broker.status import survey
+from quorumlog.control.controller import Controller
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -23,8 +18,13 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.capacity import CAPACITY_TAG
+from quorumlog.net.peer_calls import Unreachable
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.status import survey
+from quorumlog.status.reports.replica_states import ReplicaState, ReplicaView
 from quorumlog.types import NodeId, RaftGroupId
 from support.brokers import Brokers
 from support.handler_calls import failure, settle

@@ -5,22 +5,22 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from quorumlog.access.callers import Caller
 from quorumlog.api.admin_service import AdminService
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.metadata.levels import LEVEL_0_2
-from quorumlog.broker.peer_calls import Unreachable
-from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import (
+from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import LEVEL_0_2
+from quorumlog.net.peer_calls import Unreachable
+from quorumlog.ports import MemberState
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.status.gossip_view import INELIGIBLE_TAG
+from quorumlog.status.reports.led_groups import LedGroup
+from quorumlog.status.reports.replacements import (
     Replacement,
     Stage,
     replacements_of,
     replacements_reply,
 )
-from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
-from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
-from quorumlog.ports import MemberState
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import METADATA_GROUP, NodeId
 from support.brokers import Brokers
 from support.handler_calls import failure

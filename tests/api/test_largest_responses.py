@@ -7,9 +7,9 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, Client, RecordData, Rule, UnknownTopic, open_event_store
+from quorumlog.access.call_rules import RULES
 from quorumlog.api import admin_service, permissions_service
 from quorumlog.api.admin import cluster_status
-from quorumlog.broker.access.call_rules import RULES
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import reading
 from quorumlog.net.channels import open_blocking_channel

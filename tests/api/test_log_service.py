@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.convert import draft_of
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     CodecUnavailable,

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 from quorumlog.protocol._pb import proglog_pb2

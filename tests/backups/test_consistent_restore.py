@@ -19,8 +19,8 @@ from quorumlog import AsyncClient
 from quorumlog.backups import RestoredNode, back_up_node, restore_node
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.selection import Backups
-from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.errors import UnusableDirectory
+from quorumlog.metadata.model import PartitionInfo
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.replication.commit_publisher import CommitPublisher

@@ -11,7 +11,6 @@ import pytest
 import quorumlog
 from quorumlog.backups import back_up_node, restore_node
 from quorumlog.backups.one_replica import listed_records
-from quorumlog.broker.partition import key_index as partition_index
 from quorumlog.cli.main import run
 from quorumlog.client.routing import leader_calls
 from quorumlog.client.routing.retry import can_retry
@@ -21,6 +20,7 @@ from quorumlog.log.key_index import appends
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from quorumlog.log.segments.key_ring import write_new_key
+from quorumlog.partition import key_index as partition_index
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from support.waiting import wait_for
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from broker.reconcilers.cleaning.test_retention import Kept
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from cleaning.test_retention import Kept
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.errors import DiskFull, LogFenced, OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.log.config import LogConfig
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.config import ReplicationConfig
 from support.moving_cluster import SETTINGS, TOPIC, MovingCluster
 from support.replica_cluster import draft

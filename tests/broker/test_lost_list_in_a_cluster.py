@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from quorumlog.broker._pb import metadata_pb2 as pb
+from quorumlog.metadata._pb import metadata_pb2 as pb
 from quorumlog.replication.group_list import list_path_of
 from quorumlog.types import NodeId, RaftGroupId
 from sim.node import DATA_DIRECTORY, SimNode

@@ -5,17 +5,17 @@ from collections import Counter
 
 import pytest
 
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.admin.cluster import ClusterAdmin
-from quorumlog.broker.admin.topics import creation
-from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.placement.balance_plan import BalancePlanner
-from quorumlog.broker.reconcilers.placement.new_replicas import NewReplicas
-from quorumlog.broker.reports.usage import Usage
+from quorumlog.admin.cluster import ClusterAdmin
+from quorumlog.admin.topics import creation
+from quorumlog.control.placement.balance_plan import BalancePlanner
+from quorumlog.control.placement.new_replicas import NewReplicas
 from quorumlog.errors import InvalidArgument, NodeRemoved, UnsafeChange
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.commands import raise_for
+from quorumlog.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.workers import machine_of, machines_of
+from quorumlog.status.reports.usage import Usage
 from support.moving_cluster import TOPIC, MovingCluster
 
 A, A1, B, B1, C, C1 = WORKERS = "a", "a+1-x", "b", "b+1-x", "c", "c+1-x"

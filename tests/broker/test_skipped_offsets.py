@@ -3,9 +3,9 @@
 from contextlib import closing
 from itertools import product
 
-from quorumlog.broker.partition.client_state import ClientState, loss_checkpoint
-from quorumlog.broker.reconcilers.takeovers import skip_lost_offsets
+from quorumlog.control.takeovers import skip_lost_offsets
 from quorumlog.log.log import Log, LogConfig
+from quorumlog.partition.client_state import ClientState, loss_checkpoint
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.generations import Generation, Loss
 from quorumlog.runtime.memory_disk import MemoryDisk

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from quorumlog.broker.status.gossip_view import WORKERS_TAG
+from quorumlog.status.gossip_view import WORKERS_TAG
 from support.cluster_backups import at_a_site
 
 

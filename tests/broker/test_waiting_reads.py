@@ -6,8 +6,8 @@ from contextlib import aclosing
 
 import pytest
 
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import NotLeader
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol._pb import quorumlog_pb2

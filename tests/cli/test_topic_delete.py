@@ -6,10 +6,10 @@ import re
 import pytest
 
 from cli.runner import invoke
-from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.cli.output import local_time
 from quorumlog.client.reports.topic_deletion import TopicDeletion
 from quorumlog.errors import Unavailable
+from quorumlog.metadata.levels import LEVEL_0_2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.brokers import Brokers
 from support.coordinators import on_nodes

@@ -49,10 +49,10 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     modules = set(subprocess.check_output(command, text=True, timeout=60).split())
     assert count_own_modules(modules) <= 410
     rare = [
-        *("api.backup_service", "api.quotas_service", "broker.admin.cluster"),
-        *("broker.groups.queue_server", "broker.reconcilers.placement.balance"),
-        *("broker.reconcilers.buckets.erasure", "broker.metadata.level_raise"),
-        *("broker.reports.copies", "broker.status.backlogs"),
+        *("api.backup_service", "api.quotas_service", "admin.cluster"),
+        *("groups.queue_server", "control.placement.balance"),
+        *("tiering.erasure", "metadata.level_raise"),
+        *("status.reports.copies", "status.backlogs"),
         *("log.format.kafka.translation", "replication.catch_up.segment_repair"),
         *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
         *("eventstore.aggregates.engine", "eventstore.aggregates.snapshots", "eventstore.aio"),

@@ -17,9 +17,9 @@ from quorumlog import (
     WrongContext,
 )
 from quorumlog.backups import back_up_node, restore_node
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tables import NodeTables
 from quorumlog.client.transport import TABLES_SERVICE
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.config import NodeConfig
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import LOCKS_TABLE

@@ -9,22 +9,22 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from fuzz.target import Target, expect
 from fuzz.tiering_targets import CATALOG
-from quorumlog.broker.partition.client_state import ClientState
-from quorumlog.broker.partition.client_state_commands import (
+from quorumlog.errors import Corrupt, ProtocolError
+from quorumlog.log.format import transaction_end
+from quorumlog.log.format.transaction_end import TransactionEnd
+from quorumlog.partition.client_state import ClientState
+from quorumlog.partition.client_state_commands import (
     ForgetCheckpoint,
     RaiseFence,
     SetCheckpoint,
     SetCheckpointWithRecords,
     decode_client_state_command,
 )
-from quorumlog.broker.partition.compaction_state import CompactionState
-from quorumlog.broker.partition.producer_snapshot import AppliedBatch, with_batch
-from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.partition.transaction_state import TransactionState
-from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.format import transaction_end
-from quorumlog.log.format.transaction_end import TransactionEnd
+from quorumlog.partition.compaction_state import CompactionState
+from quorumlog.partition.producer_snapshot import AppliedBatch, with_batch
+from quorumlog.partition.snapshot import PartitionState
+from quorumlog.partition.start_command import StartCommand
+from quorumlog.partition.transaction_state import TransactionState
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.replicated.state import GroupState, StoredResults, decode_state, encode_state

@@ -5,20 +5,6 @@ from typing import Final
 from fuzz.repair import repair_request
 from fuzz.target import Target, expect
 from quorumlog.api.peers.frames import join_frame, split_frame
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.commands import check_command, parse_command
-from quorumlog.broker.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic
-from quorumlog.broker.metadata.snapshot import Contents
-from quorumlog.broker.partition.producer_snapshot import (
-    REMEMBERED_BATCHES,
-    AppliedBatch,
-    batches_of,
-    join_entries,
-    next_sequence_and_epoch,
-    split_entries,
-    with_batch,
-)
 from quorumlog.discovery.wire.codec import encode_message, encode_push_pull
 from quorumlog.discovery.wire.messages import (
     Ack,
@@ -37,6 +23,20 @@ from quorumlog.discovery.wire.stream import StreamDecoder
 from quorumlog.discovery.wire.tags import decode_tags, encode_tags
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.log.format.batch import Draft
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.commands import check_command, parse_command
+from quorumlog.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic
+from quorumlog.metadata.snapshot import Contents
+from quorumlog.partition.producer_snapshot import (
+    REMEMBERED_BATCHES,
+    AppliedBatch,
+    batches_of,
+    join_entries,
+    next_sequence_and_epoch,
+    split_entries,
+    with_batch,
+)
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (

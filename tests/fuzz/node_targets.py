@@ -9,9 +9,8 @@ from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
 from quorumlog.api.convert import draft_of, settings_of, start_of
-from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.reconcilers.cleaning.lone_clock import ClockState, Gap
+from quorumlog.cleaning.lone_clock import ClockState, Gap
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -25,6 +24,7 @@ from quorumlog.errors import (
 from quorumlog.local.node.last_run import LastRun
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
+from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat

@@ -3,15 +3,15 @@
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.broker.groups.queue_state import QueueState
-from quorumlog.broker.transactions.pending_offsets import PendingCommit, parse_key
 from quorumlog.errors import InvalidArgument
+from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, decode_chunk, encode_chunk
 from quorumlog.protocol.transaction_keys import ONGOING, Ending, Entry
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
+from quorumlog.transactions.pending_offsets import PendingCommit, parse_key
 
 _SOURCE: Final = Source("t", 3, 1)
 _VALUES: Final = (Member("@a", ["t"], "ü", 5), Owner(7, 0), QueueSettings(), Death("t", 2, "no"))

@@ -6,11 +6,11 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from fuzz.target import Target, expect
-from quorumlog.broker.tiering.catalog import Catalog, Erasure
-from quorumlog.broker.tiering.objects import decode_head, encode_object, encode_page
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.bucket.catalog import Catalog, Erasure
+from quorumlog.partition.bucket.objects import decode_head, encode_object, encode_page
 from quorumlog.types import Index, Offset
 
 _KEYS: Final = KeyRing("a", {"a": bytes(32)}, bytes)

@@ -9,7 +9,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, Node, Rule
-from quorumlog.broker.quotas.rates import TokenBucket
+from quorumlog.access.quotas.rates import TokenBucket
 from quorumlog.net.channels import open_channel
 from support.permissions import token_for, token_settings, turn_on
 from support.plain_calls import PlainCalls, reason_of

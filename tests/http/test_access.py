@@ -8,10 +8,10 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient, ConfigError, NodeConfig, Rule, Unauthenticated
-from quorumlog.broker.access.call_rules import RULES
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.metadata.capacity import PartitionCapacity
+from quorumlog.access.call_rules import RULES
+from quorumlog.access.gate import Gate
 from quorumlog.http.routes import ROUTES
+from quorumlog.metadata.capacity import PartitionCapacity
 from quorumlog.net.http_server.messages import Refusal, Request
 from quorumlog.node.ports.http_access import HttpAccess
 from quorumlog.runtime.pool import Pool

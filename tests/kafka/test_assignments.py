@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog import Rule
-from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.kafka.cluster import broker_id
+from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.testing import Cluster
 from support.kafka_assignments import (
     UNCLEAN,

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.kafka.settings.changing import Edit, change_of
 from quorumlog.kafka.settings.meaning import policy_of
 from quorumlog.kafka.settings.shown import Resource
 from quorumlog.kafka.topic_changes import alter_settings
+from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.protocol.topic_config import TopicConfig
 from support.brokers import Brokers
 from support.hooked_cluster import HookedCluster, client_of

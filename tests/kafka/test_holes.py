@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.log.config import LogConfig
 from support.brokers import Brokers
 from support.kafka_batches import Sent, batches_in, built

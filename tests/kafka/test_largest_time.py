@@ -6,8 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.kafka.largest_time import LargestTimes
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.config import LogConfig
@@ -15,6 +14,7 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.format.transaction_end import Outcome
 from quorumlog.log.reading.view import LogView
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.types import RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers

@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from quorumlog import AsyncClient, Node, NodeConfig, Rule, Unauthenticated
-from quorumlog.broker.access.callers import Credentials, NodeTokens
+from quorumlog.access.callers import Credentials, NodeTokens
 from quorumlog.broker.broker import Broker
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.kafka.appending import Appender

@@ -9,13 +9,13 @@ from datetime import timedelta
 import pytest
 
 from quorumlog import ProtocolError
-from quorumlog.broker.metadata.levels import LEVEL_0_3, NEWEST
 from quorumlog.errors import DiskFull, NotLeader
 from quorumlog.kafka import refused_batches
 from quorumlog.kafka.requests.produce import ROOM_WAIT_S
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
+from quorumlog.metadata.levels import LEVEL_0_3, NEWEST
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_batches import Sent, built

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumlog.broker.groups.assignor import needed_writes
-from quorumlog.broker.groups.ports import Layout
+from quorumlog.groups.assignor import needed_writes
+from quorumlog.groups.ports import Layout
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
 from quorumlog.kafka.groups.rebalance import (

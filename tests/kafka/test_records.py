@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorumlog import ProtocolError
-from quorumlog.broker.partition import producers
 from quorumlog.kafka.cluster import broker_id
 from quorumlog.kafka.session import MAX_REQUEST_BYTES
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.partition import producers
 from quorumlog.ports import MemberState
 from support.brokers import Brokers
 from support.kafka_wire import (

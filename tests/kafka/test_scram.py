@@ -5,11 +5,11 @@ from base64 import b64decode
 import pytest
 
 from quorumlog import InvalidArgument, Unauthenticated, UnsafeChange
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.levels import LEVEL_0_3, check_level
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.kafka.scram import Login
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.commands import raise_for
+from quorumlog.metadata.levels import LEVEL_0_3, check_level
+from quorumlog.metadata.state import MetadataState
 from quorumlog.permissions import passwords
 from quorumlog.permissions.tokens import digest_of
 from support.brokers import Brokers

@@ -8,8 +8,7 @@ from random import Random
 import pytest
 
 from quorumlog import TopicConfig
-from quorumlog.broker.metadata.levels import LEVEL_0_3, NEWEST
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.settings import shown
 from quorumlog.kafka.settings.changing import Edit, Operation, change_of
@@ -17,6 +16,7 @@ from quorumlog.kafka.settings.definitions import DEFINITIONS
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import Draft, Kind, iterate_batches
 from quorumlog.log.format.records import decode_records, encode_body
+from quorumlog.metadata.levels import LEVEL_0_3, NEWEST
 from quorumlog.protocol.topic_config import with_kafka_edits
 from quorumlog.types import RecordData
 from support.brokers import Brokers

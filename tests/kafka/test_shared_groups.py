@@ -6,17 +6,17 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.broker.admin.topic_guard import TopicGuard
-from quorumlog.broker.group_stores import shared
-from quorumlog.broker.group_stores.moving import Arrival
-from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.admin.topic_guard import TopicGuard
 from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import InvalidArgument, NotFound, Unavailable, UnknownGroup, UnsafeChange
+from quorumlog.groups.stores import shared
+from quorumlog.groups.stores.moving import Arrival
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits
 from quorumlog.kafka.groups.names import table_of
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import table_limits
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUP, SHARED_GROUPS

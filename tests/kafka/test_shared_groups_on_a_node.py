@@ -11,11 +11,11 @@ import pytest
 
 from quorumlog import AsyncClient, Node, NodeConfig, PermissionDenied
 from quorumlog.backups import back_up_node, restore_node
-from quorumlog.broker.metadata import model
 from quorumlog.client.reports.topic_consumers import consumers_of
 from quorumlog.kafka.groups import limits
 from quorumlog.kafka.requests import offset_fetch
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata import model
 from quorumlog.protocol.names import SHARED_GROUPS
 from support.command_line import succeed
 from support.http_calls import Api

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.config import LogConfig
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.replication.replica import Replica
 from sim.tiering import SimBucket
 from support.brokers import Brokers

@@ -7,14 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from broker.tiering.test_reads import Tiered
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
 from quorumlog.backups.cluster.restoring import topic as restoring
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4, NEWEST
 from quorumlog.broker.translation import NO_METHODS, translated
-from quorumlog.broker.values import Fetch
 from quorumlog.errors import (
     CodecUnavailable,
     ConditionFailed,
@@ -42,6 +39,8 @@ from quorumlog.log.format.kafka import compression as kafka_compression
 from quorumlog.log.format.libraries import GZIP, LZ4, NAMES, ZSTD
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.log import Log
+from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4, NEWEST
+from quorumlog.partition.values import Fetch
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import ABSENT, RecordData
 from sim.storage.batches import FixedClock
@@ -54,6 +53,7 @@ from support.kafka_odd_batches import ODD_FORMS, odd_batch, usual_lz4_batch
 from support.kafka_wire import session_of
 from support.steps import let_steps_take
 from support.virtual_time import simulated
+from tiering.test_reads import Tiered
 
 RECORDS = [Sent(b"flight %d " % n * 20, b"%d" % n, (("trace", b"1"),)) for n in range(10)]
 VALUES = [each.value for each in RECORDS]

@@ -7,14 +7,14 @@ from copy import copy
 import pytest
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.partition import transaction_state
-from quorumlog.broker.transactions import led_table, limits
-from quorumlog.broker.transactions.coordinator import Coordinator
 from quorumlog.errors import DiskFull, OutcomeUnknown, Overloaded
+from quorumlog.groups.control import rows_of
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.partition import transaction_state
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE
+from quorumlog.transactions import led_table, limits
+from quorumlog.transactions.coordinator import Coordinator
 from quorumlog.types import METADATA_GROUP
 from support.kafka_transactions import WireProducer
 from tests.kafka.test_transactions import OK, UNSTABLE, endings_in, positions, run, visible

@@ -6,14 +6,14 @@ from copy import copy
 import pytest
 
 from quorumlog.api.services import SWEEP_S
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.transactions import limits
-from quorumlog.broker.transactions.ends import Ends
-from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
+from quorumlog.groups.control import rows_of
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import ENDING
+from quorumlog.transactions import limits
+from quorumlog.transactions.ends import Ends
+from quorumlog.transactions.node import NodeTransactions
 from support.brokers import Brokers
 from support.coordinators import in_cluster
 from support.kafka_groups import become_member, commit, find, leave, wire_to

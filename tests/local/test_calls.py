@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from quorumlog import InvalidArgument, NodeTooOld, OutcomeUnknown, Unavailable
-from quorumlog.broker.access.call_rules import RULES
+from quorumlog.access.call_rules import RULES
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.local.in_process.hosting import serve_link
 from quorumlog.local.sessions import Session

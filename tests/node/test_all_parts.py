@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from support.packages import BROKER_PACKAGES
+
 PROGRAM = """
 import sys, quorumlog.node.node
 for name, module in sys.modules.items():
     print(name, getattr(module, "__file__", ""))
 """
-CORE = tuple(f"quorumlog.{name}." for name in ("api", "broker", "replication", "tables"))
+CORE = tuple(f"quorumlog.{name}." for name in ("api", *BROKER_PACKAGES, "replication", "tables"))
 
 
 def imports_in_functions(path):

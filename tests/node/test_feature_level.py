@@ -10,9 +10,6 @@ import pytest
 
 import quorumlog
 from quorumlog import AsyncClient, NodeConfig
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata import levels
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_6
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
@@ -22,6 +19,9 @@ from quorumlog.errors import (
     UnusableDirectory,
 )
 from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.metadata import levels
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_6
 from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.storage import DataDirectory
 from quorumlog.runtime.system import SystemDisk

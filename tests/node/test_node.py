@@ -13,7 +13,6 @@ import pytest
 
 import quorumlog
 from examples.local_cluster import free_address
-from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import (
     AddressInUse,
     Closed,
@@ -33,6 +32,7 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity
 from quorumlog.node.node import Node
 from quorumlog.node.storage import DataDirectory
+from quorumlog.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.types import METADATA_GROUP
 from support.waiting import until
 

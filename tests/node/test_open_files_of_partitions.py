@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 from quorumlog import AsyncClient, RecordData
-from quorumlog.broker.admin.cluster import eligible_nodes
-from quorumlog.broker.metadata.capacity import descriptors_of
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES
+from quorumlog.admin.cluster import eligible_nodes
+from quorumlog.control.key_indexes import KEY_INDEXES
 from quorumlog.log.segments.key_ring import write_new_key
+from quorumlog.metadata.capacity import descriptors_of
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.runtime.system import SystemDisk

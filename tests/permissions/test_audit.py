@@ -8,8 +8,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, ConfigError, PermissionDenied, TopicExists
-from quorumlog.broker.access import audit
-from quorumlog.broker.access.audit import MAX_DENIALS, MAX_DENIALS_OF_ONE, AuditLog
+from quorumlog.access import audit
+from quorumlog.access.audit import MAX_DENIALS, MAX_DENIALS_OF_ONE, AuditLog
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.tokens import digest_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -8,9 +8,9 @@ from google.protobuf import descriptor_pool
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from quorumlog import PermissionDenied, Rule, Unauthenticated
-from quorumlog.broker.access.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
-from quorumlog.broker.access.denials import UNDENIED
-from quorumlog.broker.access.needs import permission_of
+from quorumlog.access.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
+from quorumlog.access.denials import UNDENIED
+from quorumlog.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
@@ -105,7 +105,7 @@ async def test_every_method_of_a_node_has_a_rule(channel):
     }
     # Older releases of the health service have no List.
     others = {REPLICATION, "/grpc.health.v1.Health/List"}
-    assert set(RULES) == methods | others, "add the method to broker/access/call_rules.py"
+    assert set(RULES) == methods | others, "add the method to access/call_rules.py"
 
 
 def test_every_route_of_the_json_api_names_calls_that_have_a_rule():

@@ -8,9 +8,9 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, PermissionDenied, Rule, SubjectRule
+from quorumlog.access import gate as gates
+from quorumlog.access.call_rules import RULES
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS
-from quorumlog.broker.access import gate as gates
-from quorumlog.broker.access.call_rules import RULES
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.permissions.tokens import bearer

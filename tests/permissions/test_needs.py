@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog import PermissionDenied, Rule, TopicConfig
-from quorumlog.broker.access.call_rules import RULES, STORED
-from quorumlog.broker.access.needs import check_need, decide
+from quorumlog.access.call_rules import RULES, STORED
+from quorumlog.access.needs import check_need, decide
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import check_question
 from quorumlog.protocol._pb.quorumlog_pb2 import AlterTopicRequest

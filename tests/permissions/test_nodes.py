@@ -25,7 +25,7 @@ from quorumlog import (
     Unavailable,
     UnsafeChange,
 )
-from quorumlog.broker.access.callers import Credentials, NodeTokens, credentials_of_http
+from quorumlog.access.callers import Credentials, NodeTokens, credentials_of_http
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc

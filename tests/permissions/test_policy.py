@@ -7,12 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog import ConfigError, InvalidArgument, NotFound, Rule, SubjectRule, UnsafeChange
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.metadata import permissions
-from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_4, check_level
-from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.admin.metadata_commands import apply_command
+from quorumlog.metadata import permissions
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.commands import raise_for
+from quorumlog.metadata.levels import LEVEL_0_2, LEVEL_0_3, LEVEL_0_4, check_level
+from quorumlog.metadata.state import MetadataState
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import OPERATIONS, name_in, resource_of
 from quorumlog.permissions.subjects import principal_of

@@ -7,8 +7,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, PermissionDenied, Rule, Unauthenticated, Unavailable
-from quorumlog.broker.access import gate as gates
-from quorumlog.broker.access.call_rules import RULES
+from quorumlog.access import gate as gates
+from quorumlog.access.call_rules import RULES
 from quorumlog.eventstore import NewEvent
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc

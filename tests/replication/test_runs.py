@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import ENCRYPTED, TRANSACTIONAL, Batch, Draft, Kind, gap_batch
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.producers import ProducerTable
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, content, open_log, plain

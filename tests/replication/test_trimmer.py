@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import Closed
 from quorumlog.log.config import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest, save_snapshot
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica

@@ -12,7 +12,7 @@ DECISIONS = {"can_retry", "can_join_again", "is_transient", "retryable"}
 NOT_RETRIED = {
     # They pass the error to a caller or to a function that decides.
     "src/quorumlog/broker/leader_relay.py",
-    "src/quorumlog/broker/partition/produce_queues.py",
+    "src/quorumlog/partition/produce_queues.py",
     "src/quorumlog/client/consuming/reader.py",
     "src/quorumlog/client/routing/leader_calls.py",
     "src/quorumlog/kafka/appending.py",
@@ -29,7 +29,7 @@ NOT_RETRIED = {
     # Periodic checks that log each error with its traceback, and must not stop the node.
     "discovery/key_changes.py",
     "log/inspection/scrubber.py",
-    "src/quorumlog/broker/status/warnings.py",
+    "src/quorumlog/status/warnings.py",
     "src/quorumlog/node/metrics/problems.py",
 }
 

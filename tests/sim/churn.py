@@ -8,9 +8,9 @@ import asyncio
 import random
 from typing import Final
 
-from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError
+from quorumlog.metadata.model import MembershipStatus
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.machines import Machines

@@ -14,13 +14,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import Closed, Corrupt, LogFenced
 from quorumlog.log.inspection.damage import Severity
 from quorumlog.log.inspection.scrubber import Scrubber
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.metadata.state import MetadataState
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (

@@ -1,8 +1,8 @@
 """Calculates the expected state of a group at every index from its committed batches."""
 
-from quorumlog.broker.metadata.machine import MetadataMachine
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.metadata.machine import MetadataMachine
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.types import METADATA_GROUP
 from sim.history import GroupHistory

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.broker.partition.client_state_commands import is_client_state_command
-from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.partition.client_state_commands import is_client_state_command
+from quorumlog.partition.start_command import StartCommand
 from quorumlog.types import METADATA_GROUP
 from sim.history import Violation
 from sim.swarm import Swarm, rng_for

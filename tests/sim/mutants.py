@@ -8,10 +8,6 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.leader import LedPartition
-from quorumlog.broker.partition.producers import Duplicate, PendingProducers, ProducerTable
-from quorumlog.broker.values import ProduceAck
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.producing.producer import Producer
 from quorumlog.client.routing.routes import Routes
@@ -22,6 +18,10 @@ from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flusher
 from quorumlog.log.writing.writer import SegmentWriter
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.leader import LedPartition
+from quorumlog.partition.producers import Duplicate, PendingProducers, ProducerTable
+from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core import follower as follower_module

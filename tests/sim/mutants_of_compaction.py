@@ -4,9 +4,9 @@ must find."""
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.partition.leader import LedPartition
-from quorumlog.broker.reconcilers.cleaning import compaction
+from quorumlog.cleaning import compaction
 from quorumlog.log.cleaning.record_filter import FilterRules
+from quorumlog.partition.leader import LedPartition
 from quorumlog.replication.catch_up import clean_points
 from quorumlog.replication.catch_up.clean_points import CleanPoints
 from sim.mutant import Mutant

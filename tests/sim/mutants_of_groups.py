@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.broker.groups import assignor, dead_letters, reading
-from quorumlog.broker.groups.delayed import Delayed
-from quorumlog.broker.groups.queue_server import QueueServer
-from quorumlog.broker.groups.queue_state import Lane, QueueState
 from quorumlog.client.groups.member import Member
 from quorumlog.coordination.transactions import TransactionBuilder
+from quorumlog.groups import assignor, dead_letters, reading
+from quorumlog.groups.delayed import Delayed
+from quorumlog.groups.queue_server import QueueServer
+from quorumlog.groups.queue_state import Lane, QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.replica import TableReplica
 from sim.executor import ExecutorSpeed

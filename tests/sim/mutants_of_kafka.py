@@ -6,12 +6,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.group_stores.moving import Arrival
-from quorumlog.broker.partition.producers import ProducerTable
-from quorumlog.broker.reconcilers.cleaning import compaction
+from quorumlog.cleaning import compaction
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.errors import OutcomeUnknown
+from quorumlog.groups.stores.moving import Arrival
 from quorumlog.kafka import call, holes
 from quorumlog.kafka.appending import Appender
 from quorumlog.kafka.batches import outgoing
@@ -26,6 +25,7 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.cleaning import record_filter
 from quorumlog.log.format.batch import iterate_batches
 from quorumlog.log.format.kafka import layout
+from quorumlog.partition.producers import ProducerTable
 from sim.executor import ExecutorSpeed
 from sim.kafka import seeds
 from sim.kafka.seeds import (

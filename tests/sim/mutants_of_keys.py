@@ -5,8 +5,8 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
-from quorumlog.broker.partition import keyed_records
 from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
+from quorumlog.partition import keyed_records
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from sim.mutant import Mutant
 from sim.swarm import Swarm

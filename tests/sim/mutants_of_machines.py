@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
+from quorumlog.cleaning.partition_ages import PartitionAges
 from quorumlog.replication.clocks import ClockOffsets
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve

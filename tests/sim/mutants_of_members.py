@@ -3,17 +3,17 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.events import NodeForgotten
-from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
-from quorumlog.broker.reconcilers.members.registration import RegistrationReconciler
-from quorumlog.broker.reconcilers.placement import reassignment
-from quorumlog.broker.reconcilers.placement.reassignment import ReassignmentReconciler
+from quorumlog.control.local_replicas import LocalReplicaReconciler
+from quorumlog.control.members.registration import RegistrationReconciler
+from quorumlog.control.placement import reassignment
+from quorumlog.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.events import NodeForgotten
+from quorumlog.metadata.model import MembershipStatus, PartitionInfo
+from quorumlog.metadata.state import MetadataState
 from quorumlog.replication import host
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.catch_up.recovery import Recovery

@@ -1,4 +1,4 @@
-"""Known bugs of reads from the disk. ``tests/broker/tiering/test_late_reads.py`` has more."""
+"""Known bugs of reads from the disk. ``tests/tiering/test_late_reads.py`` has more."""
 
 from dataclasses import replace
 from typing import Final

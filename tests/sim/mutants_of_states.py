@@ -5,15 +5,15 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.partition.client_state import EMPTY
-from quorumlog.broker.partition.client_state_commands import RaiseFence
-from quorumlog.broker.partition.leader import ClientStateHandler
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producers import ProducerTable
-from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.log import state_snapshot
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind
 from quorumlog.log.log import Log
+from quorumlog.partition.client_state import EMPTY
+from quorumlog.partition.client_state_commands import RaiseFence
+from quorumlog.partition.leader import ClientStateHandler
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.producers import ProducerTable
+from quorumlog.partition.start_command import StartCommand
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart

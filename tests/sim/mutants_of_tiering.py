@@ -4,13 +4,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.partition.uploaded import UploadedRecords
-from quorumlog.broker.reconcilers.buckets import erasure
-from quorumlog.broker.reconcilers.buckets.uploads import UploadReconciler
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import Unavailable
 from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.storage import ObjectStorage
+from quorumlog.partition.uploaded import UploadedRecords
+from quorumlog.tiering import erasure
+from quorumlog.tiering.uploads import UploadReconciler
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 

@@ -8,14 +8,14 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker import broker
-from quorumlog.broker.partition.transactions import Transactions
-from quorumlog.broker.transactions import led_table, pending_offsets, rules
-from quorumlog.broker.transactions.coordinator import Confirmed
-from quorumlog.broker.transactions.ends import Ends
 from quorumlog.kafka.groups.positions import Positions
 from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.reading.aborted import AbortedRanges
+from quorumlog.partition.transactions import Transactions
 from quorumlog.protocol.transaction_keys import ENDING
+from quorumlog.transactions import led_table, pending_offsets, rules
+from quorumlog.transactions.coordinator import Confirmed
+from quorumlog.transactions.ends import Ends
 from sim.kafka.seeds import COMPACTED, KEPT
 from sim.mutant import Edit, Mutant
 from sim.mutants_of_kafka import returns, returns_at_once, with_only

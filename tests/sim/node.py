@@ -9,22 +9,22 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from quorumlog.access.gate import Gate
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.controller import Controller
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.peer_calls import Introduction, PeerCalls
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.control.controller import Controller
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import NotLeader, OutcomeUnknown, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.config import LogConfig
+from quorumlog.metadata.levels import NEWEST
+from quorumlog.metadata.state import MetadataState
+from quorumlog.net.peer_calls import Introduction, PeerCalls
 from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
 from quorumlog.replication import saved_state

@@ -5,12 +5,12 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionChanged
-from quorumlog.broker.metadata.model import MembershipStatus
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.events import Change, PartitionAdded, PartitionChanged
+from quorumlog.metadata.model import MembershipStatus
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId

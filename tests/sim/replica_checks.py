@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from quorumlog.broker.reconcilers.placement.reassignment import has_caught_up
+from quorumlog.control.placement.reassignment import has_caught_up
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.replication.core.role import Role

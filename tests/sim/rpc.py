@@ -14,8 +14,8 @@ from typing import Final, Generic
 import grpc
 from google.protobuf.message import Message
 
+from quorumlog.access.callers import Caller, Credentials
 from quorumlog.api.serving.methods import MethodTable
-from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable

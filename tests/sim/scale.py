@@ -15,9 +15,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.client.client import AsyncClient
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members

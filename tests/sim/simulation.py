@@ -16,8 +16,8 @@ from unittest.mock import patch
 
 from quorumlog.api.reading import tail_readings
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig

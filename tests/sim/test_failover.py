@@ -13,9 +13,9 @@ from itertools import pairwise
 import pytest
 
 from quorumlog.broker import leader_relay
-from quorumlog.broker.metadata import proposer
 from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
+from quorumlog.metadata import proposer
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.leader_watch import LeaderWatch, Wait

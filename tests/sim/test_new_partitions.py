@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.broker.admin import new_partitions
+from quorumlog.admin import new_partitions
 from sim.simulation import Simulation
 from sim.swarm import Swarm
 

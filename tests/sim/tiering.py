@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.backups.cluster.catalogs import Starts
-from quorumlog.broker.tiering.catalog import Catalog, is_of_a_catalog
-from quorumlog.broker.tiering.objects import Extent, decode_block, decode_head, head_size
-from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
+from quorumlog.partition.bucket.catalog import Catalog, is_of_a_catalog
+from quorumlog.partition.bucket.objects import Extent, decode_block, decode_head, head_size
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.ports import StoredObject
 from sim.history import GroupHistory, Violation, is_compacted
 from sim.loop import SimLoop

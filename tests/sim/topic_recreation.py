@@ -7,8 +7,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from quorumlog.broker.metadata.events import Change, PartitionAdded
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.models import ConsumedRecord
@@ -24,6 +22,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Kind
+from quorumlog.metadata.events import Change, PartitionAdded
+from quorumlog.metadata.state import MetadataState
 from quorumlog.types import METADATA_GROUP
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop

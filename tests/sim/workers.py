@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.broker.admin.worker_count import WorkerCount
+from quorumlog.admin.worker_count import WorkerCount
 from quorumlog.client.client import AsyncClient
 from quorumlog.protocol.workers import number_of
 from quorumlog.types import NodeId

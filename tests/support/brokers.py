@@ -7,21 +7,21 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from types import SimpleNamespace
 
+from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog.access.gate import Gate
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import LOCAL_CALLER
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.broker.peer_calls import Introduction, PeerCalls
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.config import LogConfig
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import NEWEST
+from quorumlog.net.peer_calls import Introduction, PeerCalls
 from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.ports import Member, MemberState
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members

@@ -12,6 +12,7 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Final
 
+from support.packages import BROKER_PACKAGES
 from support.risks import DATA_SAFETY
 
 BUDGET_S: Final = 480
@@ -28,7 +29,7 @@ _ESTIMATES_S: Final = {
     "tests/sim/test_kafka.py": 35,
     "tests/sim/test_transactions.py": 35,
     "tests/backups/cluster/test_object_storage_commands.py": 30,
-    "tests/broker/tiering/test_with_s3.py": 30,
+    "tests/tiering/test_with_s3.py": 30,
     "tests/docs/test_tutorial.py": 30,
     "tests/deploy/test_helm.py": 30,
     "tests/deploy/": 15,
@@ -49,7 +50,7 @@ longest tests can be added."""
 _ALSO_TESTED_IN: Final = {
     "log": ("sim", "year", "upgrade"),
     "replication": ("sim", "cluster", "year"),
-    "broker": ("sim", "cluster", "year", "upgrade"),
+    **dict.fromkeys(BROKER_PACKAGES, ("broker", "sim", "cluster", "year", "upgrade")),
     "node": ("cluster", "year", "upgrade"),
     "backups": ("sim", "year"),
     "api": ("cluster", "upgrade"),
@@ -104,7 +105,7 @@ def _lines_by_folder(numstat: str) -> dict[str, int]:
         count = 1 if added == "-" else max(1, int(added) + int(deleted))
         folder = "docs" if path.endswith(".md") else folder_of(path)
         others = () if path.startswith("tests/") else _ALSO_TESTED_IN.get(folder, ())
-        for name in (folder, *others):
+        for name in {folder, *others}:
             lines[name] += count
     return lines
 

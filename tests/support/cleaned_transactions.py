@@ -4,13 +4,13 @@ import asyncio
 import copy
 import random
 
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.tiering.objects import decode_blocks, decode_head, head_size
-from quorumlog.broker.tiering.storage import TieringConfig
-from quorumlog.broker.values import Earliest
+from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
+from quorumlog.partition.bucket.objects import decode_blocks, decode_head, head_size
+from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.partition.values import Earliest
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
 from sim.disk import SimDisk

@@ -13,11 +13,11 @@ from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.cluster.restoring.topic import restore_topic
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.taking.backup import Options, back_up_cluster
-from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.records import decode_records
+from quorumlog.partition.bucket.storage import TieringConfig
 from sim.disk import SimDisk
 from sim.process import Process
 from sim.restore.over_the_network import SimBucket

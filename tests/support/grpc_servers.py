@@ -7,9 +7,9 @@ from typing import Final
 
 import grpc
 
+from quorumlog.access.gate import Gate
 from quorumlog.api.serving.grpc_handlers import handler_of
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.access.gate import Gate
 from quorumlog.runtime.metrics import RequestMetrics
 
 _GRACE_S: Final = 0.05

@@ -6,7 +6,7 @@ import inspect
 from collections import deque
 from contextlib import suppress
 
-from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from support.handler_calls import as_received
 

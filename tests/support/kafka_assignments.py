@@ -5,8 +5,8 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 from quorumlog import AsyncClient
-from quorumlog.broker.access.callers import LOCAL_CALLER
-from quorumlog.broker.metadata.levels import NEWEST
+from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog.metadata.levels import NEWEST
 from quorumlog.node.ports.own_clients import OwnConnection
 from support.brokers import Brokers
 from support.comparison.requests import code

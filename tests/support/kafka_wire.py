@@ -9,7 +9,7 @@ from importlib import import_module
 from kafka.record.memory_records import MemoryRecords, MemoryRecordsBuilder
 from kio.serial import entity_reader, entity_writer
 
-from quorumlog.broker.access.callers import Credentials
+from quorumlog.access.callers import Credentials
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.session import Session

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.broker.reconcilers.cleaning import compaction
+from quorumlog.cleaning import compaction
 
 
 def remove_last_tombstones(patch: pytest.MonkeyPatch) -> None:

@@ -5,15 +5,15 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Protocol
 
-from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.placement import PickNode
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.liveness import FailureDetector
-from quorumlog.broker.reports.usage import Usage
-from quorumlog.broker.status.gossip_view import GossipView
-from quorumlog.broker.status.room import DiskRoom, moving_partitions
+from quorumlog.control.liveness import FailureDetector
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.commands import raise_for
+from quorumlog.metadata.placement import PickNode
+from quorumlog.metadata.state import MetadataState
 from quorumlog.ports import Member, MemberState
+from quorumlog.status.gossip_view import GossipView
+from quorumlog.status.reports.usage import Usage
+from quorumlog.status.room import DiskRoom, moving_partitions
 from quorumlog.types import NodeId
 
 

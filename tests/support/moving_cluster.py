@@ -10,18 +10,18 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
+from quorumlog.metadata._pb import metadata_pb2 as pb
+from quorumlog.metadata.commands import raise_for
+from quorumlog.metadata.model import PartitionInfo
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.config import ReplicationConfig

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.groups.queue_state import QueueState
+from quorumlog.groups.control import rows_of
+from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol.group_keys import QueueSettings, Source
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
 from quorumlog.tables.changes import Changes

@@ -10,9 +10,9 @@ import pytest
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, Client, Node, NodeConfig
-from quorumlog.broker.groups.control import rows_of
 from quorumlog.cli.main import run
 from quorumlog.errors import WrongCluster
+from quorumlog.groups.control import rows_of
 from quorumlog.log.inspection.dump import dump
 from quorumlog.log.replica.commit_file import load_commits
 from quorumlog.node.joining.claims import check_not_claimed

@@ -1,6 +1,6 @@
 """What this release adds to the logs of partitions and tables has a feature level, or needs none.
 
-The commands of the metadata have their own table, in ``broker/metadata/levels.py``. Those of
+The commands of the metadata have their own table, in ``metadata/levels.py``. Those of
 earlier levels must keep their effects.
 """
 
@@ -16,15 +16,15 @@ from random import Random
 import pytest
 
 import quorumlog
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.levels import (
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import (
     LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
     check_level,
     raise_command,
 )
-from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState
 from upgrade import stored_formats
 from upgrade.release import (
     DOWNGRADES,

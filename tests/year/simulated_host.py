@@ -16,11 +16,11 @@ from typing import Any
 
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.broker.peer_calls import introduction_of
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.kafka import listener
 from quorumlog.net.addresses import parse_address
+from quorumlog.net.peer_calls import introduction_of
 from quorumlog.node import node as node_module
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.main import exit_code_of

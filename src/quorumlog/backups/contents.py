@@ -15,8 +15,6 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
 
-from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import (
     UnusableDirectory,
 )
@@ -32,6 +30,8 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     snapshot_index_of,
 )
+from quorumlog.metadata.levels import LEVEL_0_3
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import release_of

@@ -12,12 +12,12 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.ports import Disk
 from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
 from quorumlog.quoting import command_line

@@ -45,21 +45,21 @@ from typing import Final, NamedTuple
 from quorumlog.backups.cut import UNKNOWN, Outline, Place, Reference
 from quorumlog.backups.kafka_transactions.traces import GroupTrace, PartitionTrace, TableTrace
 from quorumlog.backups.selection import Copy
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state import ClientState, delivery_source
-from quorumlog.broker.partition.client_state_commands import (
+from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
+from quorumlog.log.format.transaction_end import is_transaction_end
+from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.log.log import Log
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.client_state import ClientState, delivery_source
+from quorumlog.partition.client_state_commands import (
     SetCheckpoint,
     SetCheckpointWithRecords,
     decode_client_state_command,
     is_client_state_command,
 )
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
-from quorumlog.log.format.transaction_end import is_transaction_end
-from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.log.log import Log
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.start_command import StartCommand
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source

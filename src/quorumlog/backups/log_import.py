@@ -25,11 +25,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.snapshot import Contents
-from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
-from quorumlog.broker.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
@@ -47,6 +43,10 @@ from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.snapshot import Contents
+from quorumlog.partition.compaction_state import NOT_COMPACTED, CompactionState
+from quorumlog.partition.start_command import StartCommand, repeats_transactions
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
 from quorumlog.protocol.topic_config import TopicConfig

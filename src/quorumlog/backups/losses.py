@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import ONLY_UPLOADED, Uploads, find_uploads, summary_of
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.left_out import LeftOut, warn_of
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.ports import Disk
 from quorumlog.runtime.logger import get_logger
 

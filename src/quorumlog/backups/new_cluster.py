@@ -16,24 +16,24 @@ from dataclasses import replace
 from hashlib import sha256
 
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
-from quorumlog.broker.metadata.growth import count_machines, with_target
-from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.broker.metadata.model import (
-    FIRST_KEEP_DELETED_S,
-    LOCAL_ADDRESS,
-    NodeInfo,
-    PartitionInfo,
-    Topic,
-)
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.key_index.building import build_key_index
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata.capacity import PartitionCapacity, descriptors_of
+from quorumlog.metadata.growth import count_machines, with_target
+from quorumlog.metadata.levels import NEWEST
+from quorumlog.metadata.model import (
+    FIRST_KEEP_DELETED_S,
+    LOCAL_ADDRESS,
+    NodeInfo,
+    PartitionInfo,
+    Topic,
+)
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import Level

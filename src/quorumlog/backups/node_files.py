@@ -17,14 +17,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.backups.contents import replay_metadata
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.following.read_only import ReadOnlyDisk
 from quorumlog.log.journal.beside_node import is_running
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.state_snapshot import load_newest
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.backups.uploads import Uploads
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.reader import BucketReader, ListedObject
-from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Batch
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.reader import BucketReader, ListedObject
+from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from quorumlog.runtime.tasks import for_each
 from quorumlog.runtime.threads import ThreadPool

@@ -16,7 +16,6 @@ from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
 from quorumlog.backups.selection import Backups, Copy
 from quorumlog.backups.uploads import find_uploads, summary_of
-from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import NotFound, UnusableDirectory
@@ -29,6 +28,7 @@ from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.replica.reader import ReplicaReader
+from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path

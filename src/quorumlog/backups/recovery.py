@@ -33,7 +33,6 @@ from quorumlog.backups.losses import partial_note
 from quorumlog.backups.lost_nodes import check_lost
 from quorumlog.backups.restore import RestoredNode, restore_survivor
 from quorumlog.backups.selection import Backups
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
@@ -46,6 +45,7 @@ from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.segments.paths import LOCK_NAME as INNER_LOCK_NAME
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import load_newest
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity, IdentityFile, Seat
 from quorumlog.node.storage import has_used_bucket

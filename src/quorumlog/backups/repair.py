@@ -36,18 +36,17 @@ from quorumlog.backups.kafka_transactions.traces import (
     Trace,
 )
 from quorumlog.backups.selection import Backups
-from quorumlog.broker.groups.control import scopes_of
-from quorumlog.broker.groups.rewinding import rewinding_writes
-from quorumlog.broker.metadata.growth import count_machines
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
-from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.transactions import pending_offsets
 from quorumlog.errors import Corrupt, KeyMissing, ProtocolError, WrongKey
+from quorumlog.groups.control import scopes_of
+from quorumlog.groups.rewinding import rewinding_writes
 from quorumlog.log.backup.log_copy import shorten
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
+from quorumlog.metadata.growth import count_machines
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.client_state_commands import SetCheckpoint, client_state_draft
+from quorumlog.partition.start_command import StartCommand
 from quorumlog.ports import Disk
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
@@ -56,6 +55,7 @@ from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.rows import PARTS, decode_rows, number_in, numbered
 from quorumlog.tables.state import TableState
+from quorumlog.transactions import pending_offsets
 from quorumlog.types import Index, Offset, RaftGroupId
 
 _CLOCK_DIFFERENCE_MS: Final = 60_000

@@ -37,11 +37,6 @@ from quorumlog.backups.losses import find_losses
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.repair import Repair
 from quorumlog.backups.selection import Backups
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.deleted import DeletedTopic
-from quorumlog.broker.metadata.growth import count_machines, with_target
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
@@ -58,6 +53,11 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata.deleted import DeletedTopic
+from quorumlog.metadata.growth import count_machines, with_target
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import UNSET

@@ -16,10 +16,10 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Final
 
-from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.log.format.batch import MAX_GAP, TRANSACTIONAL, Batch, Kind, gap_batch
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
+from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.types import Term
 
 EMBEDDED_TERM: Final = Term(1)

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.backups.contents import had_bucket, manifest_of
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut, lost_from_backup
 from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.metadata.model import PartitionInfo
+from quorumlog.metadata.state import MetadataState
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.types import METADATA_GROUP, RaftGroupId

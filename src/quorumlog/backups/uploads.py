@@ -21,14 +21,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.errors import ProtocolError
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.state_snapshot import load_newest
+from quorumlog.partition.bucket.catalog import Catalog, cluster_of
+from quorumlog.partition.snapshot import PartitionState
+from quorumlog.partition.start_command import StartCommand
 from quorumlog.ports import Disk
 
 if TYPE_CHECKING:

@@ -21,59 +21,15 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state import ClientState
-from quorumlog.broker.partition.key_lookups import LookupNeeded
-from quorumlog.broker.partition.keyed_records import KeyedRecordHandler
-from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
-from quorumlog.broker.partition.produce_queues import ProduceQueues
-from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
-from quorumlog.broker.partition.selections import SelectingReader, Selections
-from quorumlog.broker.partition.transactions import Confirmation
-from quorumlog.broker.partition.uploaded import (
-    UploadedRecords,
-    aborted_of,
-    is_full,
-    stable_offset_of,
-    start_of,
-    timestamp_of,
-    wait_until_stable,
-)
-from quorumlog.broker.quotas.storage import Storage
-from quorumlog.broker.reconcilers.cleaning.retention import log_deletion
-from quorumlog.broker.reports.led_groups import LedGroups
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.replica_states import ReplicaStates
-from quorumlog.broker.reports.usage import DiskFault, Usage
+from quorumlog.access.quotas.storage import Storage
 from quorumlog.broker.response_memory import (
     Hold,
     ResponseMemory,
 )
-from quorumlog.broker.status.gossip_view import RUNNING, without_removed
-from quorumlog.broker.status.safety import names_of, with_impaired
 from quorumlog.broker.tables import NodeTables
-from quorumlog.broker.tiering.storage import NOT_CONFIGURED
 from quorumlog.broker.translation import ALL_METHODS, needs_translation, translated
-from quorumlog.broker.values import (
-    At,
-    CheckpointAck,
-    ClusterView,
-    Earliest,
-    Fetch,
-    Isolation,
-    KeyedAck,
-    KeyPage,
-    Latest,
-    OffsetInfo,
-    PartitionStatus,
-    ProduceAck,
-    RecordPage,
-    Start,
-)
+from quorumlog.cleaning.retention import log_deletion
+from quorumlog.control.controller import Controller
 from quorumlog.errors import (
     Closed,
     Corrupt,
@@ -91,6 +47,44 @@ from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import LEVEL_0_4, too_low
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.storage import NOT_CONFIGURED
+from quorumlog.partition.client_state import ClientState
+from quorumlog.partition.key_lookups import LookupNeeded
+from quorumlog.partition.keyed_records import KeyedRecordHandler
+from quorumlog.partition.leader import ClientStateHandler, LedPartition
+from quorumlog.partition.produce_queues import ProduceQueues
+from quorumlog.partition.producers import Duplicate, InFlight, unwrapped
+from quorumlog.partition.selections import SelectingReader, Selections
+from quorumlog.partition.transactions import Confirmation
+from quorumlog.partition.uploaded import (
+    UploadedRecords,
+    aborted_of,
+    is_full,
+    stable_offset_of,
+    start_of,
+    timestamp_of,
+    wait_until_stable,
+)
+from quorumlog.partition.values import (
+    At,
+    CheckpointAck,
+    ClusterView,
+    Earliest,
+    Fetch,
+    Isolation,
+    KeyedAck,
+    KeyPage,
+    Latest,
+    OffsetInfo,
+    PartitionStatus,
+    ProduceAck,
+    RecordPage,
+    Start,
+)
 from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol.advice import LOST_ENDS, LOST_FENCE, LOST_OUTPUTS, SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
@@ -104,20 +98,26 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
+from quorumlog.status.gossip_view import RUNNING, without_removed
+from quorumlog.status.reports.led_groups import LedGroups
+from quorumlog.status.reports.replacements import Replacement
+from quorumlog.status.reports.replica_states import ReplicaStates
+from quorumlog.status.reports.usage import DiskFault, Usage
+from quorumlog.status.safety import names_of, with_impaired
 from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
     from quorumlog.broker.backups.reading import LogReading
     from quorumlog.broker.backups.staging import Staging
-    from quorumlog.broker.partition.record_counts import Unread
-    from quorumlog.broker.partition.scans import Scans
-    from quorumlog.broker.partition.transaction_state import OpenTransaction
-    from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
-    from quorumlog.broker.reconcilers.placement.balance import Plan
-    from quorumlog.broker.reports.copies import Copy
+    from quorumlog.control.placement.balance import Plan
     from quorumlog.log.format.transaction_end import TransactionEnd
     from quorumlog.log.reading.aborted import AbortedRanges
+    from quorumlog.partition.record_counts import Unread
+    from quorumlog.partition.scans import Scans
+    from quorumlog.partition.transaction_state import OpenTransaction
+    from quorumlog.status.reports.copies import Copy
+    from quorumlog.tiering.object_check import ObjectCheck
 
 _TRANSFER_TIMEOUT_S = 5.0
 _TRANSFER_POLL_S = 0.01
@@ -185,7 +185,7 @@ class Broker:
 
     @cached_property
     def _scans(self) -> "Scans":
-        from quorumlog.broker.partition.scans import Scans
+        from quorumlog.partition.scans import Scans
 
         return Scans(self._host.reads)
 
@@ -1007,7 +1007,7 @@ class Broker:
     ) -> int:
         """The offset of the first of the last ``count`` records before ``end``, or the start of the
         partition if it has fewer. Raises as :meth:`fetch`."""
-        from quorumlog.broker.partition.record_counts import RecordCounts
+        from quorumlog.partition.record_counts import RecordCounts
 
         replica = self.led(topic, partition, topic_id).replica
         counts = RecordCounts(replica, self._controller.bucket_reader)
@@ -1020,8 +1020,8 @@ class Broker:
         self, topic: str, partition: int, positions: Sequence[int], topic_id: TopicId = ANY_TOPIC
     ) -> "dict[int, Unread]":
         """The records that follow each of ``positions``. Raises as :meth:`fetch`."""
-        from quorumlog.broker.partition.record_counts import RecordCounts
-        from quorumlog.broker.status.backlogs import COUNT_S
+        from quorumlog.partition.record_counts import RecordCounts
+        from quorumlog.status.backlogs import COUNT_S
 
         replica = self.led(topic, partition, topic_id).replica
         until_s = asyncio.get_running_loop().time() + COUNT_S

@@ -12,12 +12,10 @@ from itertools import cycle
 from typing import Final, TypeVar
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.broker.response_memory import (
     Hold,
 )
 from quorumlog.broker.translation import NO_METHODS, translated
-from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (
     LogFenced,
     NotFound,
@@ -32,6 +30,8 @@ from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
+from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
+from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders

@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import replace
 from typing import ClassVar, Final, Self
 
-from quorumlog.broker.values import Fetch
+from quorumlog.partition.values import Fetch
 
 POOL_BYTES: Final = 24 * 1024 * 1024
 OWNER_BYTES: Final = 16 * 1024 * 1024

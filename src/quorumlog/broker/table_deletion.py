@@ -14,10 +14,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.groups.control import rows_of, scopes_of, why_in_use
-from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.errors import InvariantViolation, NotFound, QuorumlogError, UnsafeChange
+from quorumlog.groups.control import rows_of, scopes_of, why_in_use
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.partition.table_log import PartitionTableLog
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import (
     GROUP_TABLE,

@@ -3,7 +3,7 @@ partitions.
 
 A table is a topic with one partition. Beside each replica of a table, this node runs a
 ``TableServer``, which keeps the keys in memory. Consumer groups and queues are tables too, and get
-further tasks (``broker/groups/``, ``broker/group_stores/``). Here, a ``RaftGroupId`` is the Raft
+further tasks (``groups/``, ``groups/stores/``). Here, a ``RaftGroupId`` is the Raft
 group of a partition.
 
 A transaction can write to other topics and tables. Each such write is a *part*, and its partition
@@ -28,13 +28,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from quorumlog.broker.metadata.events import Change, PartitionAdded, TopicChanged, TopicRemoved
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state import delivery_checkpoint
-from quorumlog.broker.partition.key_lookups import after_lookups
-from quorumlog.broker.partition.leader import Lead, LedPartition
-from quorumlog.broker.reconcilers.loop import ReconcileLoop
-from quorumlog.broker.values import At, Fetch, Latest, ProduceAck, Since, Start
+from quorumlog.control.loop import ReconcileLoop
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -44,6 +38,12 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Draft
+from quorumlog.metadata.events import Change, PartitionAdded, TopicChanged, TopicRemoved
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.client_state import delivery_checkpoint
+from quorumlog.partition.key_lookups import after_lookups
+from quorumlog.partition.leader import Lead, LedPartition
+from quorumlog.partition.values import At, Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.advice import LOST_COMMITS, LOST_FENCE, LOST_LOCKS, LOST_OUTPUTS
@@ -66,11 +66,11 @@ from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker import table_deletion
-    from quorumlog.broker.group_stores.moving import Arrival, AskSharedTable
-    from quorumlog.broker.group_stores.shared import SharedGroups
-    from quorumlog.broker.groups.ports import Layout
-    from quorumlog.broker.groups.queue_server import QueueServer
-    from quorumlog.broker.partition.table_log import PartitionTableLog
+    from quorumlog.groups.ports import Layout
+    from quorumlog.groups.queue_server import QueueServer
+    from quorumlog.groups.stores.moving import Arrival, AskSharedTable
+    from quorumlog.groups.stores.shared import SharedGroups
+    from quorumlog.partition.table_log import PartitionTableLog
     from quorumlog.tables.replica import TableReplica
     from quorumlog.tables.server import TableServer
 
@@ -98,7 +98,7 @@ class NodeTables:
     """The servers of all tables of which this node has a replica.
 
     Followers run a server too, so that they can take over at once. For those servers, this class is
-    also the way to other topics (:class:`~quorumlog.broker.groups.ports.Topics`).
+    also the way to other topics (:class:`~quorumlog.groups.ports.Topics`).
     """
 
     def __init__(
@@ -245,7 +245,7 @@ class NodeTables:
         after_s = self._known_metadata.settings.expire_groups_after_s
         if after_s == self._expiry_after_s or self._tasks is None or self._audit_expiry is None:
             return
-        from quorumlog.broker.group_stores.expiry import GroupExpiry
+        from quorumlog.groups.stores.expiry import GroupExpiry
 
         self._expiry_after_s = after_s
         if self._expiry is not None:
@@ -301,7 +301,7 @@ class NodeTables:
     def shared(self, server: "TableServer") -> "SharedGroups":
         """The groups in ``server``, which must be that of the shared table."""
         if self._shared is None or self._shared.server is not server:
-            from quorumlog.broker.group_stores.shared import SharedGroups
+            from quorumlog.groups.stores.shared import SharedGroups
 
             self._shared = SharedGroups(server, self._known_metadata)
         return self._shared
@@ -310,7 +310,7 @@ class NodeTables:
         self, name: str, partition: LedPartition, tasks: asyncio.TaskGroup
     ) -> "TableServer":
         # Imported here, because many programs with a directory use no table, and fewer a group.
-        from quorumlog.broker.partition.table_log import PartitionTableLog
+        from quorumlog.partition.table_log import PartitionTableLog
         from quorumlog.tables.clock import Writers
         from quorumlog.tables.server import TableServer
 
@@ -322,8 +322,8 @@ class NodeTables:
         server = TableServer(name, partition.group, log, self, self._clock, writers, guard)
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
-            from quorumlog.broker.groups.assignor import Assignor
-            from quorumlog.broker.groups.position_check import PositionCheck
+            from quorumlog.groups.assignor import Assignor
+            from quorumlog.groups.position_check import PositionCheck
 
             duties.append(Assignor(name, server.replica, self).run())
             duties.append(PositionCheck(name, server.replica, self).run())
@@ -331,13 +331,13 @@ class NodeTables:
                 self._arrivals[server] = arrival
                 duties.append(arrival.run())
         elif name == SHARED_GROUPS:
-            from quorumlog.broker.groups.position_check import PositionCheck
+            from quorumlog.groups.position_check import PositionCheck
 
             duties.append(PositionCheck(name, server.replica, self).run())
         elif name == KAFKA_TRANSACTIONS and self._coordinate is not None:
             duties.append(self._coordinate(server.replica))
         elif name.startswith(QUEUE_TABLE):
-            from quorumlog.broker.groups.queue_server import QueueServer
+            from quorumlog.groups.queue_server import QueueServer
 
             queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
             self._queues[server] = queue
@@ -369,7 +369,7 @@ class NodeTables:
             metadata.has_topic(SHARED_GROUPS) and can_have_table(group)
         ):
             return None
-        from quorumlog.broker.group_stores.moving import Arrival
+        from quorumlog.groups.stores.moving import Arrival
 
         return Arrival(group, raft_group, server, metadata, self._ask_shared)
 
@@ -411,7 +411,7 @@ class NodeTables:
         if not metadata.has_topic(topic):
             return None
         # Not at the top, because only a node with groups or queues needs it.
-        from quorumlog.broker.groups.ports import Layout
+        from quorumlog.groups.ports import Layout
 
         return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
 

@@ -13,7 +13,6 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.broker.values import Fetch
 from quorumlog.errors import CodecUnavailable
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
@@ -24,6 +23,7 @@ from quorumlog.log.format.compression import plain_head, plain_in_steps
 from quorumlog.log.format.kafka.work import BATCH
 from quorumlog.log.format.kafka.work import Work as KafkaWork
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES
+from quorumlog.partition.values import Fetch
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import Buffer
 

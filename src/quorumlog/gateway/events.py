@@ -4,9 +4,9 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from typing import Final
 
+from quorumlog.access.callers import Caller
 from quorumlog.api.reading.topic_reader import ReadServices
 from quorumlog.api.serving import holds
-from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, UNCOUNTED_BYTES, CallHold, Hold
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES

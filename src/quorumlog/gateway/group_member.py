@@ -9,14 +9,14 @@ from typing import Final, NamedTuple
 from quorumlog.api.reading.plain_records import PlainRecords
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.broker.leader_relay import RETRY_BUDGET_S
-from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.response_memory import Hold
-from quorumlog.broker.values import At
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.relayed import RelayedMember
 from quorumlog.errors import AssignmentLost, InvalidArgument
 from quorumlog.gateway.member_stream import MemberStream
 from quorumlog.handlers.defaults import DEFAULT_RECORD_GRACE_S
+from quorumlog.metadata.proposer import wait_for_metadata
+from quorumlog.partition.values import At
 from quorumlog.protocol._pb import plain_pb2 as pb
 
 _COMMIT_S: Final = 1.0

@@ -10,8 +10,8 @@ from contextlib import aclosing
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog.access.callers import Caller, Credentials
 from quorumlog.api.services import Services
-from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.broker.leader_relay import RETRY_BUDGET_S
 from quorumlog.errors import Closed, Overloaded
 from quorumlog.gateway.member_stream import EncodedResponse, MemberStream, first_request

@@ -17,10 +17,10 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from quorumlog.broker.access.callers import Caller, Credentials
-from quorumlog.broker.access.needs import permission_of
-from quorumlog.broker.quotas.connections import peer_at
-from quorumlog.broker.quotas.tenants import Tenants
+from quorumlog.access.callers import Caller, Credentials
+from quorumlog.access.needs import permission_of
+from quorumlog.access.quotas.connections import peer_at
+from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.http import limits

@@ -6,7 +6,7 @@ leaders do not count what it reads, and it counts what it sends.
 
 from collections.abc import Callable
 
-from quorumlog.broker.quotas.rates import Rates
+from quorumlog.access.quotas.rates import Rates
 from quorumlog.http.limits import CALL_TIMEOUT_S
 
 

@@ -19,16 +19,16 @@ from functools import partial
 from typing import Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.partition.key_lookups import LookupNeeded
-from quorumlog.broker.partition.producers import KAFKA_SEQUENCES
-from quorumlog.broker.partition.transactions import Confirmation
-from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import DiskFull, NotLeader, Overloaded, QuorumlogError, UnknownTopic
 from quorumlog.kafka.errors import Refusal, code_of
 from quorumlog.kafka.refused_batches import BatchNumber, RefusedBatches, Sender
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.kafka.layout import BodyFields
+from quorumlog.partition.key_lookups import LookupNeeded
+from quorumlog.partition.producers import KAFKA_SEQUENCES
+from quorumlog.partition.transactions import Confirmation
+from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import ANY_TOPIC
 
 Confirm = Callable[[str, int, Draft], Awaitable[Confirmation | None]]

@@ -8,11 +8,9 @@ each new partition. AlterPartitionReassignments and ElectLeaders change existing
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from quorumlog.broker.access.denials import UNDENIED
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.admin.new_partitions import check_assignments
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.access.denials import UNDENIED
+from quorumlog.admin.metadata_commands import apply_command
+from quorumlog.admin.new_partitions import check_assignments
 from quorumlog.errors import InvalidArgument, PermissionDenied, UnknownTopic, UnsafeChange
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.cluster import broker_id
@@ -20,6 +18,8 @@ from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.create_partitions import CreatePartitionsTopic
 from quorumlog.kafka.wire.messages.create_topics import CreatableTopic
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.permissions.rules import CLUSTER, GRANT, MANAGE
 from quorumlog.types import NodeId
 

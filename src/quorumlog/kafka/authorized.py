@@ -8,7 +8,7 @@ A ``Need`` is one permission, as ``(operation, kind, name)``. The kind ``STORED`
 table with that name, and ``SOME_TOPIC`` means at least one topic.
 """
 
-from quorumlog.broker.access.call_rules import SOME_TOPIC, STORED, Need
+from quorumlog.access.call_rules import SOME_TOPIC, STORED, Need
 from quorumlog.kafka.acls import Operation
 from quorumlog.kafka.call import Call
 from quorumlog.permissions.rules import (

@@ -18,16 +18,13 @@ from functools import cached_property
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from quorumlog.broker.access.call_rules import STORED, Callers, CallRule, Need
-from quorumlog.broker.access.callers import Credentials
-from quorumlog.broker.access.checked_call import CheckedCall
-from quorumlog.broker.access.gate import Gate
+from quorumlog.access.call_rules import STORED, Callers, CallRule, Need
+from quorumlog.access.callers import Credentials
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.gate import Gate
+from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.partition.leader import LedPartition
-from quorumlog.broker.quotas.tenants import Tenants
-from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import CodecUnavailable, QuorumlogError, Unauthenticated, UnknownTopic
 from quorumlog.kafka.appending import Appender
@@ -42,10 +39,13 @@ from quorumlog.kafka.scram import Login
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.frames import response_frame
 from quorumlog.kafka.wire.primitives import Request, Response
+from quorumlog.metadata.model import Topic
+from quorumlog.partition.leader import LedPartition
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.transactions.node import NodeTransactions
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:

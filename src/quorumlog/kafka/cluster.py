@@ -19,16 +19,16 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.kafka.recreated import RecreatedTopics
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.model import PartitionInfo
 from quorumlog.net.addresses import parse_address
 from quorumlog.ports import MemberState
+from quorumlog.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.types import NodeId
 
 NO_BROKER: Final = -1

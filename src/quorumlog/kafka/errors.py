@@ -8,9 +8,9 @@ partitions; ``groups/names.py`` has those for consumer groups.
 from typing import Final
 
 from quorumlog import errors
-from quorumlog.broker.partition.transactions import EarlierTransactionOpen, WrongTransactionState
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.partition.transactions import EarlierTransactionOpen, WrongTransactionState
 
 
 class Refusal(QuorumlogError):

@@ -31,7 +31,6 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final
 
-from quorumlog.broker.partition.watchers import Watchers
 from quorumlog.broker.response_memory import (
     Hold,
     ResponseMemory,
@@ -46,6 +45,7 @@ from quorumlog.kafka.wire.messages.fetch import (
     FetchTopic,
     ForgottenTopic,
 )
+from quorumlog.partition.watchers import Watchers
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 
 MAX_PARTITIONS: Final = 10_000

@@ -16,10 +16,10 @@ that has had transactions, it gets the marker with any version, as it would from
 
 from typing import Final
 
-from quorumlog.broker.values import Isolation
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import KafkaNode
+from quorumlog.partition.values import Isolation
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
 STEP_BYTES: Final = 64 * 1024

@@ -19,11 +19,11 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from quorumlog.broker.translation import NO_METHODS, translated
-from quorumlog.broker.values import Fetch, Isolation
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
+from quorumlog.partition.values import Fetch, Isolation
 from quorumlog.types import RaftGroupId
 
 _MAX_REMEMBERED: Final = 10_000

@@ -17,13 +17,13 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionRemoved
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.reports.replica_states import ReplicaStates
-from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.errors import Unavailable
+from quorumlog.metadata.events import Change, PartitionAdded, PartitionRemoved
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.ports import MemberState
 from quorumlog.protocol.workers import machines_of
+from quorumlog.status.gossip_view import RUNNING, GossipView
+from quorumlog.status.reports.replica_states import ReplicaStates
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 ELECTION_WAIT_S: Final = 3.0

@@ -12,7 +12,7 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.broker.access.callers import credentials_of_http
+from quorumlog.access.callers import credentials_of_http
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import CannotVouch

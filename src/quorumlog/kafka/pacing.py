@@ -11,9 +11,9 @@ the handler, ``end`` and ``pause``, unless no quota is set.
 import math
 from typing import Any, Final
 
-from quorumlog.broker.access.call_rules import charged
-from quorumlog.broker.access.costs import HOLD_S, Cost
-from quorumlog.broker.quotas.rates import Rates, Turn
+from quorumlog.access.call_rules import charged
+from quorumlog.access.costs import HOLD_S, Cost
+from quorumlog.access.quotas.rates import Rates, Turn
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.errors import Refusal

@@ -7,16 +7,16 @@ the caller's permissions. So the same limits, guards and audit log apply.
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from quorumlog.broker.access.denials import UNDENIED
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.permissions import MAX_PER_COMMAND
+from quorumlog.access.denials import UNDENIED
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.errors import NotFound, PermissionDenied, QuorumlogError
 from quorumlog.kafka.acls import Acl, acls_of
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.topic_changes import Outcome, outcome_of
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.permissions import MAX_PER_COMMAND
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GRANT, Rule
 from quorumlog.runtime.scheduler import Work, defer_if_long

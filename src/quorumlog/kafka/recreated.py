@@ -15,8 +15,8 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionRemoved
 from quorumlog.errors import Unavailable
+from quorumlog.metadata.events import Change, PartitionAdded, PartitionRemoved
 
 WITHOUT_EPOCHS_S: Final = 900.0
 """By default, librdkafka asks for metadata every 5 minutes, and keeps it for three times that."""

@@ -28,11 +28,11 @@ import asyncio
 from time import perf_counter
 from typing import Final
 
-from quorumlog.broker.access.call_rules import CallRule
-from quorumlog.broker.access.callers import Caller, Credentials
-from quorumlog.broker.access.checked_call import CheckedCall
-from quorumlog.broker.access.needs import HOW_TO_AUTHENTICATE
-from quorumlog.broker.quotas import connections
+from quorumlog.access.call_rules import CallRule
+from quorumlog.access.callers import Caller, Credentials
+from quorumlog.access.checked_call import CheckedCall
+from quorumlog.access.needs import HOW_TO_AUTHENTICATE
+from quorumlog.access.quotas import connections
 from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.apis import APIS

@@ -16,13 +16,9 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Final, NamedTuple, TypeVar
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
-from quorumlog.broker.admin.topic_guard import HOW_TO_FORCE
-from quorumlog.broker.metadata.levels import LEVEL_0_4
-from quorumlog.broker.metadata.model import Topic, check_partition_count
-from quorumlog.broker.metadata.proposer import wait_for_metadata
+from quorumlog.access.call_rules import STORED
+from quorumlog.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
+from quorumlog.admin.topic_guard import HOW_TO_FORCE
 from quorumlog.errors import (
     Conflict,
     InvalidArgument,
@@ -37,6 +33,10 @@ from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.settings.changing import Change, Edit, Operation, change_of
 from quorumlog.kafka.settings.shown import Resource
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.metadata.model import Topic, check_partition_count
+from quorumlog.metadata.proposer import wait_for_metadata
 from quorumlog.permissions.rules import ALTER_CONFIGS, CLUSTER, MANAGE
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.topic_config import kafka_edits_between

@@ -8,10 +8,10 @@ finds the topic without an index of ids.
 
 from typing import Final
 
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.topic_id import TopicId, first_group_of, is_of_cluster
 
 _PREFIX: Final = b"quorumlg"

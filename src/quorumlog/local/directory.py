@@ -38,8 +38,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
+from quorumlog.control.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.errors import LogLocked, Unavailable
 from quorumlog.local.files.file_systems import without_sockets
 from quorumlog.local.files.own_files import InheritingDisk
@@ -47,6 +46,7 @@ from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.local.sessions import Session
+from quorumlog.metadata.capacity import PartitionCapacity
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Executors, Resources, new_threads

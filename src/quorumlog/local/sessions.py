@@ -18,9 +18,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from quorumlog.access.call_rules import rule_of
+from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.access.call_rules import rule_of
-from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.response_memory import (
     UNCOUNTED_BYTES,
 )

@@ -20,18 +20,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.broker.metadata.levels import LEVEL_0_4
-from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
-from quorumlog.broker.reconcilers.key_indexes import KeyStores
-from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
-from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.control.controller import Controller
+from quorumlog.control.key_indexes import KeyStores
+from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
+from quorumlog.metadata.capacity import PartitionCapacity
+from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.storage import mark_bucket_used
+from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.ports import Bucket, Clock, Disk, Executor, Membership, PeerTransport
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import UNSET, TopicConfig

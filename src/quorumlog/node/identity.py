@@ -17,8 +17,8 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
+from quorumlog.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.ports import Disk
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME

@@ -41,20 +41,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 import quorumlog
+from quorumlog.access.audit import AuditLog
+from quorumlog.access.callers import Credentials
+from quorumlog.access.gate import Gate
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.grpc_relay import GrpcRelay
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.audit import AuditLog
-from quorumlog.broker.access.callers import Credentials
-from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
-from quorumlog.broker.metadata.model import FIRST_KEEP_DELETED_S, LOCAL_ADDRESS
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
-from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
-from quorumlog.broker.tiering.registry import TOKEN_TAG
+from quorumlog.control.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import (
@@ -65,6 +58,11 @@ from quorumlog.errors import (
     TimedOut,
 )
 from quorumlog.log.segments.paths import parent_of
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.capacity import PartitionCapacity
+from quorumlog.metadata.events import Applied, Change
+from quorumlog.metadata.levels import LEVEL_0_2, NEWEST, parse_level
+from quorumlog.metadata.model import FIRST_KEEP_DELETED_S, LOCAL_ADDRESS
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.http_server.messages import HttpLimits
 from quorumlog.net.tcp_streams.listener import StreamListener
@@ -116,6 +114,8 @@ from quorumlog.runtime.system import (
     descriptor_limit,
 )
 from quorumlog.scalars import argument
+from quorumlog.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
+from quorumlog.tiering.registry import TOKEN_TAG
 from quorumlog.types import METADATA_GROUP, NodeId
 
 if TYPE_CHECKING:

@@ -1,1 +1,1 @@
-"""Principals, tokens and rules, without input or output. ``broker/access/`` enforces them."""
+"""Principals, tokens and rules, without input or output. ``access/`` enforces them."""

@@ -21,7 +21,7 @@ key                                 value
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
 ``kafka/commit/`` source            :class:`~quorumlog.protocol.commit_notes.CommitNote`
-``kafka/pending/`` …                offsets of open transactions (``broker/transactions/``)
+``kafka/pending/`` …                offsets of open transactions (``transactions/``)
 *queues*
 ``settings/`` topic                 :class:`QueueSettings`
 ``pending/`` source ``/`` chunk     the states of records: :mod:`quorumlog.protocol.pending_jobs`
@@ -36,7 +36,7 @@ A *source* is ``topic/number/partition``. The number is the Raft group of the to
 so nothing applies to a topic that was created again. Keys and values that do not have this form are
 ignored.
 
-In the shared table (:mod:`quorumlog.broker.group_stores`), each key of a group begins with its
+In the shared table (:mod:`quorumlog.groups.stores`), each key of a group begins with its
 *scope*: a hash of its id, and a slash. In a table of its own, the scope of a group is empty.
 """
 

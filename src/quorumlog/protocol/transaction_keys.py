@@ -5,7 +5,7 @@ key                      value
 =======================  ========================================================================
 ``open/`` id             :class:`Entry` of an id with an open transaction
 ``idle/`` id             :class:`Entry` of any other id. The key has a time to live
-``packed/`` stem         the entries of up to 100 idle ids (``broker/transactions/packs.py``)
+``packed/`` stem         the entries of up to 100 idle ids (``transactions/packs.py``)
 ``ending/`` revision     :class:`Ending`: a decision that may not have reached all its targets
 =======================  ========================================================================
 

@@ -12,8 +12,8 @@ from typing import Final, Self
 
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.broker.reconcilers.members.reachability import Peer, Reachability
 from quorumlog.client.arguments import checks_arguments
+from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, TimedOut, Unavailable
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.channels import check_grpc, listen_at

@@ -12,8 +12,6 @@ from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PeerPort, PeerService
 from quorumlog.api.serving.grpc_handlers import abort
-from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reports.led_groups import LedGroup, led_groups_of
 from quorumlog.errors import (
     InvariantViolation,
     NotLeader,
@@ -22,7 +20,9 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
+from quorumlog.status.reports.led_groups import LedGroup, led_groups_of
 from quorumlog.types import NodeId, RaftGroupId
 from support.grpc_servers import stop_server
 

@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
+from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
-from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import OffsetOutOfRange

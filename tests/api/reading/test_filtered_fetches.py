@@ -7,8 +7,8 @@ import pytest
 from quorumlog.api.log_service import LogService
 from quorumlog.api.records_service import RecordsService
 from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.partition import scans
 from quorumlog.errors import InvalidArgument
+from quorumlog.partition import scans
 from quorumlog.protocol._pb import plain_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.requests import produce

@@ -5,8 +5,8 @@ from contextlib import aclosing
 
 import pytest
 
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, Hold
 from quorumlog.errors import Overloaded
 from quorumlog.local.sessions import Session

@@ -6,9 +6,9 @@ from itertools import product
 
 import pytest
 
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
 from quorumlog.api.reading import tail_readings, tail_stream
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -7,8 +7,8 @@ import sys
 import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.health_service import HealthService
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
 from support.handler_calls import settle
 
@@ -16,7 +16,8 @@ from support.handler_calls import settle
 @pytest.mark.long
 def test_the_services_load_neither_grpc_nor_tls_nor_gossip():
     program = (
-        "import sys, quorumlog.api.services, quorumlog.broker.broker, quorumlog.broker.controller\n"
+        "import sys, quorumlog.api.services, quorumlog.broker.broker\n"
+        "import quorumlog.control.controller\n"
         "print(*sys.modules)"
     )
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
 from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, length_prefix

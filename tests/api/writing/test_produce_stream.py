@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.access.callers import LOCAL_CALLER, Caller
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument, Overloaded
 from quorumlog.log.format.batch import CODEC_ZSTD

@@ -17,10 +17,6 @@ from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.backups.cluster.stored.manifest import Offsets, object_name
 from quorumlog.backups.cluster.taking import object_copy
 from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.tiering.objects import encode_extents
-from quorumlog.broker.tiering.reader import BucketReader
-from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
@@ -35,6 +31,10 @@ from quorumlog.log.format.batch import Draft, Kind, iterate_batches, join_batche
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.log import Log
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.bucket.objects import encode_extents
+from quorumlog.partition.bucket.reader import BucketReader
+from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.protocol._pb import backup_pb2 as pb
 from sim.restore.over_the_network import SimBucket, damage_of
 from support.cluster_backups import at_a_site, restore_node

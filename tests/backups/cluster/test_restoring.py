@@ -10,9 +10,6 @@ import pytest
 from quorumlog.backups.cluster.restoring.fencing import TokenLimit
 from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.broker.backups import staging
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state_commands import RaiseFence, client_state_draft
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -25,6 +22,9 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.log.state_snapshot import load_newest
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.client_state_commands import RaiseFence, client_state_draft
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.tables.commands import TOKENS_PER_TABLE

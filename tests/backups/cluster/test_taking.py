@@ -9,7 +9,6 @@ import pytest
 from quorumlog.backups.cluster.stored.manifest import Manifest, new_id
 from quorumlog.backups.cluster.taking import backup as taking
 from quorumlog.backups.cluster.taking import log_copy
-from quorumlog.broker.metadata.model import LastBackup
 from quorumlog.errors import (
     ConfigError,
     Conflict,
@@ -22,6 +21,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.metadata.model import LastBackup
 from quorumlog.types import RecordData
 from sim.restore.over_the_network import damage_of
 from support.cluster_backups import at_a_site, restore_node, stored_records, stored_values

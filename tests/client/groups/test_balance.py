@@ -5,10 +5,10 @@ from collections import Counter
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from quorumlog.broker.groups.assignor import needed_writes
-from quorumlog.broker.groups.balance import balanced
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.groups.ports import Layout
+from quorumlog.groups.assignor import needed_writes
+from quorumlog.groups.balance import balanced
+from quorumlog.groups.control import rows_of
+from quorumlog.groups.ports import Layout
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
 from quorumlog.tables.changes import Changes

@@ -9,9 +9,9 @@ from itertools import count
 import pytest
 
 from quorumlog import deliver_after
-from quorumlog.broker.groups import queue_state
-from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.broker.tables import NodeTables
+from quorumlog.groups import queue_state
+from quorumlog.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings, Source
 from quorumlog.protocol.pending_jobs import CHUNK, IS_SCHEDULED, Content, Pending, encode_states

@@ -6,8 +6,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.groups.queue_state import QueueState
+from quorumlog.groups.control import rows_of
+from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, WAS_LOST, Content, Pending

@@ -15,7 +15,7 @@ from quorumlog import (
     deliver_after,
     deliver_at,
 )
-from quorumlog.broker.groups import queue_state
+from quorumlog.groups import queue_state
 from quorumlog.log.format.batch import Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.types import RecordData

@@ -24,9 +24,9 @@ from quorumlog import (
     WrongExpectedVersion,
 )
 from quorumlog.api.writing import write_attempts
-from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
+from quorumlog.partition.leader import LedPartition
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import EPOCH_AGE_S

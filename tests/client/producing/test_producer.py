@@ -7,7 +7,6 @@ import pickle
 
 import pytest
 
-from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import (
@@ -25,6 +24,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.log.format.records import encode_fields
+from quorumlog.partition.producers import ProducerTable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.hooked_cluster import HookedCluster, client_of

@@ -9,12 +9,12 @@ import pytest
 
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.manifest import Manifest, time_of
-from quorumlog.broker.tiering.catalog import Catalog, is_of_a_catalog
-from quorumlog.broker.tiering.registry import Registry
-from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
+from quorumlog.partition.bucket.catalog import Catalog, is_of_a_catalog
+from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
 from quorumlog.runtime.system import SystemDisk
+from quorumlog.tiering.registry import Registry
 from sim import tiering
 from sim.restore import over_the_network
 from support.virtual_time import simulated

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 import structlog
 
-from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import DuplicateNode, NodeRemoved, Unavailable, WrongCluster
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.node.identity import Seat
 from quorumlog.node.joining.announcement import announce, check_own_address
 from quorumlog.protocol._pb import peer_pb2

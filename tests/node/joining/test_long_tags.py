@@ -8,10 +8,10 @@ import pytest
 
 from examples.local_cluster import free_address
 from quorumlog import Client, NodeConfig
-from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.broker.peer_calls import Introduction
 from quorumlog.discovery.wire.tags import encode_tags
 from quorumlog.errors import ConfigError, Unavailable
+from quorumlog.metadata.capacity import PartitionCapacity
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.node.joining.long_tags import LongTags, split_tags
 from quorumlog.node.node import Node
 from quorumlog.node.workers.settings import config_of

@@ -13,10 +13,10 @@ import pytest
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog.backups import back_up_node, restore_node
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.peer_calls import Introduction
 from quorumlog.cli.main import run
 from quorumlog.errors import Unavailable, WrongCluster
+from quorumlog.metadata.state import MetadataState
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.node.joining import claims
 from quorumlog.node.joining.claims import Claim, Standing, check_not_claimed, save_claim
 from quorumlog.node.joining.other_clusters import MAX_SUSPECTS, OtherClusters

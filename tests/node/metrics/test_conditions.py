@@ -9,9 +9,9 @@ import pytest
 import yaml
 
 from quorumlog.api.admin import cluster_status, open_transactions
-from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.client.admin import problems as of_cluster
 from quorumlog.errors import Unavailable
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.node.metrics import conditions, problems
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of

@@ -10,20 +10,20 @@ import pytest
 
 from node.metrics.test_problems import expect, without_rests  # noqa: F401 - a fixture
 from quorumlog import AsyncClient
-from quorumlog.broker.metadata import model, permissions, quotas
-from quorumlog.broker.partition import client_state, transaction_values
-from quorumlog.broker.status.gossip_view import GossipView
-from quorumlog.broker.transactions import limits as transaction_limits
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.errors import TableFull
 from quorumlog.kafka.groups import limits as group_limits
 from quorumlog.log import state_snapshot
+from quorumlog.metadata import model, permissions, quotas
 from quorumlog.node.metrics import conditions, limit_use
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.limits import LIMITS
+from quorumlog.partition import client_state, transaction_values
 from quorumlog.protocol import table_limits
 from quorumlog.runtime.metrics import Samples
+from quorumlog.status.gossip_view import GossipView
 from quorumlog.tables.containers import SortedKeys
+from quorumlog.transactions import limits as transaction_limits
 from quorumlog.types import METADATA_GROUP
 from support.command_line import succeed
 from support.scrapes import node_in, three_nodes

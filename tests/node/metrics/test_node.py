@@ -6,9 +6,9 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic
-from quorumlog.broker.groups import queue_state
 from quorumlog.broker.limits import MAX_POSITIONS
 from quorumlog.errors import Corrupt
+from quorumlog.groups import queue_state
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.node.metrics import group_lag

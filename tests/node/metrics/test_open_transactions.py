@@ -16,12 +16,12 @@ import pytest
 
 from quorumlog import AsyncClient, PermissionDenied, QuorumlogError
 from quorumlog.api.admin import open_transactions
-from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.cli import main
 from quorumlog.client.admin import transactions
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.transaction_end import Outcome
 from quorumlog.node.metrics import conditions, partitions
+from quorumlog.transactions.node import NodeTransactions
 from support.command_line import environment_for, run, succeed
 from support.coordinators import in_cluster
 from support.kafka_transactions import WireProducer
@@ -277,8 +277,8 @@ async def test_the_confirmation_says_what_is_discarded(held, monkeypatch, capsys
 
 @pytest.mark.slow
 async def test_a_late_purge_names_the_node_for_which_it_waits(tmp_path, monkeypatch):
-    monkeypatch.setattr("quorumlog.broker.reconcilers.cleaning.aborted.PURGE_AT", 3)
-    monkeypatch.setattr("quorumlog.broker.reconcilers.cleaning.aborted.SEAL_AT", 3)
+    monkeypatch.setattr("quorumlog.cleaning.aborted.PURGE_AT", 3)
+    monkeypatch.setattr("quorumlog.cleaning.aborted.SEAL_AT", 3)
     for module in (conditions, partitions):
         monkeypatch.setattr(module, "MANY_ABORTED", 4)
     async with three_nodes(tmp_path, retention_interval_ms=200) as nodes:

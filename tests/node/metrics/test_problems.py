@@ -17,16 +17,16 @@ from random import Random
 import pytest
 
 from quorumlog import AsyncClient, Node, QuorumlogError
-from quorumlog.broker.groups import queue_state
-from quorumlog.broker.status import survey
 from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
+from quorumlog.groups import queue_state
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, conditions, files, problems
 from quorumlog.protocol import table_limits as limits
 from quorumlog.runtime.system import SystemClock, SystemDisk
+from quorumlog.status import survey
 from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
 from support.certificates import Issuer, replace_certificate, settings_of

@@ -9,9 +9,9 @@ import random
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import Unavailable
+from quorumlog.metadata.state import MetadataState
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.node.joining import claims
 from quorumlog.node.joining.other_clusters import OtherClusters
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2

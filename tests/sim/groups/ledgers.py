@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from quorumlog.broker.groups import queue_state
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
+from quorumlog.groups import queue_state
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.pending_jobs import Pending
 from quorumlog.tables.rows import StoredRow

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.broker.groups import queue_state
 from quorumlog.client.groups import joining
 from quorumlog.errors import Unavailable
+from quorumlog.groups import queue_state
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.records import decode_records
 from quorumlog.protocol import job_headers as headers

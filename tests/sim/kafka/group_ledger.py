@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.broker.group_stores.shared import scope_of
+from quorumlog.groups.stores.shared import scope_of
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUPS

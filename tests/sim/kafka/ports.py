@@ -7,9 +7,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from quorumlog.access.callers import Caller, Credentials
 from quorumlog.api.serving.duplex import Receive, Send
-from quorumlog.broker.access.callers import Caller, Credentials
-from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import NotFound, Overloaded, StorageError, Unavailable
 from quorumlog.kafka.call import KafkaNode
@@ -17,6 +16,7 @@ from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.session import Session
 from quorumlog.kafka.stream import Stream
 from quorumlog.ports import Member, MemberState
+from quorumlog.status.gossip_view import KAFKA_TAG, GossipView
 from sim.history import Violation
 from sim.loop import SimLoop
 from sim.membership import RosterMembership

@@ -19,8 +19,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.broker.reconcilers.cleaning import compaction
-from quorumlog.broker.reconcilers.open_partitions import OpenPartition
+from quorumlog.cleaning import compaction
+from quorumlog.cleaning.open_partitions import OpenPartition
 from quorumlog.errors import QuorumlogError, TopicExists
 from quorumlog.kafka.groups import coordinator, limits
 from quorumlog.protocol.names import GROUP_TABLE

@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.broker.reconcilers.cleaning import aborted
+from quorumlog.cleaning import aborted
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
 from quorumlog.tables.rows import decode_rows

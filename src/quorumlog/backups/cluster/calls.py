@@ -19,9 +19,6 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
@@ -34,6 +31,9 @@ from quorumlog.errors import (
     Unavailable,
     WrongCluster,
 )
+from quorumlog.metadata.model import PartitionInfo
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import for_each

@@ -19,16 +19,16 @@ from dataclasses import replace
 from quorumlog.backups.cluster.calls import Read
 from quorumlog.backups.cluster.stored.manifest import LogEntry, Stored
 from quorumlog.backups.cluster.stored.objects import state_in
-from quorumlog.broker.partition.client_state_commands import is_client_state_command
-from quorumlog.broker.partition.compaction_state import NOT_COMPACTED
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, decode_snapshot
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.client_state_commands import is_client_state_command
+from quorumlog.partition.compaction_state import NOT_COMPACTED
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.start_command import StartCommand
 
 
 class Starts:

@@ -21,12 +21,12 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.broker.backups.reading import READ_BYTES
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.uploaded import catalog_of
-from quorumlog.broker.tiering.catalog import Catalog, partition_folder
-from quorumlog.broker.tiering.objects import Block, Extent, decode_blocks, decode_head
-from quorumlog.broker.tiering.reader import BucketReader, ListedObject
 from quorumlog.errors import ConfigError, InvalidArgument, NotFound, StorageError
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog, partition_folder
+from quorumlog.partition.bucket.objects import Block, Extent, decode_blocks, decode_head
+from quorumlog.partition.bucket.reader import BucketReader, ListedObject
+from quorumlog.partition.uploaded import catalog_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.types import RaftGroupId
 

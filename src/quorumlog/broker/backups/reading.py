@@ -19,15 +19,15 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
-from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, NotFound, NotLeader
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch, join_batches
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.compaction_state import NOT_COMPACTED, CompactionState
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica

@@ -14,14 +14,6 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 
-from quorumlog.broker.metadata.deleted import is_staged
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.safety import names_of
-from quorumlog.broker.tiering.catalog import Catalog, partition_folder
-from quorumlog.broker.tiering.objects import encode_object, encode_page
-from quorumlog.broker.tiering.registry import Registry
-from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import (
     ConfigError,
     DiskFull,
@@ -35,11 +27,19 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.metadata.deleted import is_staged
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog, partition_folder
+from quorumlog.partition.bucket.objects import encode_object, encode_page
+from quorumlog.partition.bucket.storage import ObjectStorage
 from quorumlog.protocol.names import STAGED
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
+from quorumlog.status.safety import names_of
+from quorumlog.tiering.registry import Registry
 from quorumlog.types import RaftGroupId
 
 

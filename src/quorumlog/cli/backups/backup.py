@@ -83,7 +83,7 @@ def backup(
 def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
     """Return the advice for a backup that lacks records."""
     from quorumlog.backups.copying import identity_in, is_node
-    from quorumlog.broker.metadata.levels import LEVEL_0_4
+    from quorumlog.metadata.levels import LEVEL_0_4
     from quorumlog.node.storage import has_used_bucket
     from quorumlog.runtime.system import SystemDisk
 

@@ -67,7 +67,7 @@ class _Outcomes:
     """The outcomes of transactions, by all batches and by those that are known to be committed."""
 
     def __init__(self, items: Iterator[DumpedBatch | Finding]) -> None:
-        from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
+        from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 
         self.stored = TransactionOutcomes()
         self.confirmed = TransactionOutcomes()

@@ -19,7 +19,7 @@ from quorumlog.protocol.quotas import LOWEST, check_limits
 _SURVEY_S: Final = 2.0
 """The client adds this to the time limit of each attempt to get a list, because the node first asks
 the other running nodes. The node does not get this value: it has its own, shorter limits
-(``broker/peer_calls.py``), such as one second for the list of clients."""
+(``net/peer_calls.py``), such as one second for the list of clients."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ from dataclasses import fields
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC
 from quorumlog.client.models import RatesInfo, TopicInfo, rates_info, topic_info
 from quorumlog.client.reports.documents import Document
 from quorumlog.client.reports.exact_offsets import with_exact_offsets
@@ -32,6 +31,7 @@ from quorumlog.http.schemas import (
     schema_of,
 )
 from quorumlog.http.topic_lists import all_topics
+from quorumlog.metadata.model import MAX_PARTITIONS_PER_TOPIC
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.topic_config import TopicConfig

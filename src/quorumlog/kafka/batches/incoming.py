@@ -20,8 +20,6 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import LEVEL_0_4
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
 from quorumlog.kafka.settings.producing import NO_RULES, BatchRules, rules_of
 from quorumlog.log.format.batch import (
@@ -44,6 +42,8 @@ from quorumlog.log.format.kafka.translation import translate
 from quorumlog.log.format.kafka.work import Work
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
 from quorumlog.log.format.record_cut import Unusual
+from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, Buffer
 

@@ -30,8 +30,6 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 from google.protobuf.message import DecodeError
 
-from quorumlog.broker.metadata.levels import LEVEL_0_4
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidBatch
 from quorumlog.kafka.batches.runs import Runs
 from quorumlog.log._pb.record_pb2 import Record
@@ -53,6 +51,8 @@ from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
 from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
 from quorumlog.log.format.records import parse_body, plain_body, time_of
 from quorumlog.log.format.runs import MIN_RUN_BYTES
+from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS

@@ -13,7 +13,7 @@ in the memory of its coordinator.
 
 from typing import NamedTuple
 
-from quorumlog.broker.access.denials import UNDENIED, Need
+from quorumlog.access.denials import UNDENIED, Need
 from quorumlog.client.groups.shared import create_shared
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
 from quorumlog.kafka.call import Call

@@ -4,7 +4,7 @@ Each consumer group is stored in a *table*, a replicated key-value store with on
 node that leads the table is the group's *coordinator*, for one Raft *term* at a time. *Native*
 members use quorumlog's own client, and keep their state in the same table.
 
-The *shared table* has many groups, each under its *scope* (``broker/group_stores/shared.py``). The
+The *shared table* has many groups, each under its *scope* (``groups/stores/shared.py``). The
 part of one group has a name as a table does, and its coordinator leads the shared table.
 
 A group is loaded by its first request, and stays in memory while it has members and the term lasts.
@@ -27,18 +27,18 @@ from itertools import count
 from typing import Final, TypeVar
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.group_stores.shared import SharedGroup
-from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError, UnknownTopic
+from quorumlog.groups.stores.shared import SharedGroup
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
 from quorumlog.kafka.groups.names import group_in, is_shared
 from quorumlog.kafka.groups.rebalance import Answer, Group, Joined, Member, Reply, Synced
 from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.levels import LEVEL_0_4
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt

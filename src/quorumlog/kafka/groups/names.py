@@ -2,11 +2,11 @@
 group, and our errors into the codes that Kafka has for groups."""
 
 from quorumlog import errors
-from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.levels import LEVEL_0_4, too_low
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.names import (
     GROUP_TABLE,
     MAX_GROUP_CHARACTERS,

@@ -17,7 +17,6 @@ committed there, that is a placeholder whose note says "no commit".
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorumlog.broker.transactions.pending_offsets import parse_key
 from quorumlog.client.groups.joining import position_key
 from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
@@ -38,6 +37,7 @@ from quorumlog.protocol.commit_notes import (
     note_key,
 )
 from quorumlog.protocol.group_keys import Source
+from quorumlog.transactions.pending_offsets import parse_key
 
 _PER_CALL: Final = 64
 """The partitions in one call. Their notes fit into one transaction even if JSON escapes each

@@ -25,8 +25,8 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from quorumlog.broker.groups.control import rows_of, value_of
 from quorumlog.coordination.table import AsyncTable
+from quorumlog.groups.control import rows_of, value_of
 from quorumlog.kafka.groups.limits import MAX_NAME_BYTES
 from quorumlog.kafka.groups.rebalance import Group, Member, State
 from quorumlog.protocol import group_keys as keys

@@ -7,7 +7,6 @@ the client try again. Versions from 4 on are only for Kafka's brokers.
 
 from typing import Final
 
-from quorumlog.broker.transactions.limits import MAX_PARTITIONS
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -23,6 +22,7 @@ from quorumlog.kafka.wire.messages.add_partitions_to_txn import (
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.transaction_keys import Producer
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.transactions.limits import MAX_PARTITIONS
 
 _TopicResult = AddPartitionsToTxnResponseAddPartitionsToTxnTopicResult
 _PartitionResult = AddPartitionsToTxnResponseAddPartitionsToTxnPartitionResult

@@ -7,11 +7,7 @@ response says that the moves have begun, and ListPartitionReassignments shows th
 
 from typing import Final
 
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.growth import all_have_replicas
-from quorumlog.broker.metadata.levels import LEVEL_0_4
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.kafka.assignments import (
     NamedPartition,
@@ -31,6 +27,10 @@ from quorumlog.kafka.wire.messages.alter_partition_reassignments import (
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.growth import all_have_replicas
+from quorumlog.metadata.levels import LEVEL_0_4
 
 
 async def _handle(

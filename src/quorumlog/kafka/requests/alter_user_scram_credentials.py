@@ -8,7 +8,6 @@ tokens. As in Kafka, a request can make one change for each user.
 from collections import Counter
 from typing import Final
 
-from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -23,6 +22,7 @@ from quorumlog.kafka.wire.messages.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
+from quorumlog.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.permissions import passwords
 from quorumlog.permissions.rules import check_principal
 from quorumlog.permissions.tokens import digest_of

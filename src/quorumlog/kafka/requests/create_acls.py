@@ -12,8 +12,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.broker.metadata.levels import check_rule_level
-from quorumlog.broker.metadata.permissions import MAX_RULES
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.kafka.acls import ALLOWS, Acl, rule_of
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -26,6 +24,8 @@ from quorumlog.kafka.wire.messages.create_acls import (
     CreateAclsRequest,
     CreateAclsResponse,
 )
+from quorumlog.metadata.levels import check_rule_level
+from quorumlog.metadata.permissions import MAX_RULES
 from quorumlog.permissions.rules import DENY, WILDCARD, Rule
 from quorumlog.quoting import shell_words
 from quorumlog.runtime.scheduler import Work, defer_if_long

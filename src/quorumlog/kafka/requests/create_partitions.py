@@ -9,8 +9,7 @@ leaders. So the client's next Metadata request shows them.
 
 from typing import Final
 
-from quorumlog.broker.admin.topic_guard import HOW_TO_FORCE, check_growth
-from quorumlog.broker.metadata.model import Topic
+from quorumlog.admin.topic_guard import HOW_TO_FORCE, check_growth
 from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.kafka import assignments
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -29,6 +28,7 @@ from quorumlog.kafka.wire.messages.create_partitions import (
     CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 )
+from quorumlog.metadata.model import Topic
 from quorumlog.permissions.rules import ALTER
 from quorumlog.protocol.topic_config import COMPACT
 

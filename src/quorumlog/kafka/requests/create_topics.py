@@ -15,9 +15,8 @@ check the permission for each topic itself, because Kafka refuses topics one by 
 
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED, rule_of
-from quorumlog.broker.admin.topics import creation
-from quorumlog.broker.metadata.model import check_replica_count
+from quorumlog.access.call_rules import STORED, rule_of
+from quorumlog.admin.topics import creation
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import InvalidArgument, TopicExists
 from quorumlog.kafka import assignments
@@ -40,6 +39,7 @@ from quorumlog.kafka.wire.messages.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
+from quorumlog.metadata.model import check_replica_count
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig

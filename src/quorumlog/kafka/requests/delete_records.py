@@ -7,7 +7,6 @@ whose ``cleanup.policy`` is only ``compact`` refuses the request.
 
 from typing import Final
 
-from quorumlog.broker.values import Latest
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -20,6 +19,7 @@ from quorumlog.kafka.wire.messages.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
+from quorumlog.partition.values import Latest
 from quorumlog.permissions import rules
 from quorumlog.protocol.topic_config import DELETE
 from quorumlog.protocol.topic_id import text_of

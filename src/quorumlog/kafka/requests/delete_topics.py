@@ -7,11 +7,9 @@ not show the topic. A deletion by id never deletes a later topic with the same n
 
 from typing import Final, NamedTuple
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.access.denials import UNDENIED
-from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.proposer import wait_for_metadata
+from quorumlog.access.call_rules import STORED
+from quorumlog.access.denials import UNDENIED
+from quorumlog.admin.metadata_commands import CATCH_UP_TIMEOUT_S
 from quorumlog.errors import PermissionDenied, TopicRecreated, UnknownTopic
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -23,6 +21,8 @@ from quorumlog.kafka.wire.messages.delete_topics import (
     DeleteTopicsRequest,
     DeleteTopicsResponse,
 )
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.proposer import wait_for_metadata
 from quorumlog.permissions.rules import DELETE, DESCRIBE, TOPIC, resource_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 

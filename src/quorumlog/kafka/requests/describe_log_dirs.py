@@ -13,8 +13,7 @@ with a log that is offline.
 from collections import defaultdict
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.reports.usage import Usage
+from quorumlog.access.call_rules import STORED
 from quorumlog.errors import PermissionDenied, StorageError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -28,6 +27,7 @@ from quorumlog.kafka.wire.messages.describe_log_dirs import (
 )
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.status.reports.usage import Usage
 
 _ATTEMPTS: Final = 5
 """Each waits a second for the disk. Tools show a directory with an error as offline, which a busy

@@ -7,8 +7,6 @@ that begins, so tools find the one that holds readers back. There is no epoch of
 from functools import partial
 from typing import Final
 
-from quorumlog.broker.partition.producer_states import producer_states
-from quorumlog.broker.partition.producers import KAFKA_SEQUENCES
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.lookups import confirmed, run_lookups
@@ -19,6 +17,8 @@ from quorumlog.kafka.wire.messages.describe_producers import (
     ProducerState,
     TopicResponse,
 )
+from quorumlog.partition.producer_states import producer_states
+from quorumlog.partition.producers import KAFKA_SEQUENCES
 from quorumlog.permissions.rules import READ
 from quorumlog.runtime.scheduler import Work, defer_if_long
 

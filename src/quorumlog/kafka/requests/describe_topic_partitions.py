@@ -8,7 +8,6 @@ the client puts into its next request. The request creates no topic.
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka import authorized
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -24,6 +23,7 @@ from quorumlog.kafka.wire.messages.describe_topic_partitions import (
     DescribeTopicPartitionsResponseTopic,
 )
 from quorumlog.kafka.wire.messages.metadata import MetadataResponsePartition
+from quorumlog.metadata.model import Topic
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MAX_PARTITIONS: Final = 2000

@@ -6,7 +6,7 @@ are the groups of a transaction, which Kafka shows as partitions of ``__consumer
 
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED
+from quorumlog.access.call_rules import STORED
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal

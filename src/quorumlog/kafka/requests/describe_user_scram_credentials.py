@@ -7,7 +7,6 @@ for all users. The response has no salts and no keys.
 from collections import Counter, defaultdict
 from typing import Final
 
-from quorumlog.broker.metadata.permissions import MAX_TOKENS
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups.calls import check_count
@@ -19,6 +18,7 @@ from quorumlog.kafka.wire.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
+from quorumlog.metadata.permissions import MAX_TOKENS
 
 _NUMBERS: Final = {mechanism: number for number, mechanism in SCRAM_MECHANISMS.items()}
 

@@ -9,8 +9,6 @@ never done here, so it fails for a partition without a leader.
 
 from typing import Final
 
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.reports.replica_states import ReplicaStates
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.kafka.assignments import NamedPartition, begin_cluster_change, find_partition
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -23,6 +21,8 @@ from quorumlog.kafka.wire.messages.elect_leaders import (
     PartitionResult,
     ReplicaElectionResult,
 )
+from quorumlog.metadata.model import PartitionInfo
+from quorumlog.status.reports.replica_states import ReplicaStates
 
 _PREFERRED: Final = 0
 _UNCLEAN: Final = 1

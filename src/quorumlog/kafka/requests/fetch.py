@@ -31,12 +31,10 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, Final, NoReturn
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.partition.leader import LedPartition
+from quorumlog.access.call_rules import STORED
 from quorumlog.broker.response_memory import (
     UNCOUNTED_BYTES,
 )
-from quorumlog.broker.values import At, Fetch, Isolation
 from quorumlog.errors import InvariantViolation, NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.kafka import holes, read_ahead
 from quorumlog.kafka.batches import outgoing
@@ -50,6 +48,8 @@ from quorumlog.kafka.wire.messages.fetch import (
     PartitionData,
 )
 from quorumlog.kafka.wire.primitives import Writer
+from quorumlog.partition.leader import LedPartition
+from quorumlog.partition.values import At, Fetch, Isolation
 from quorumlog.permissions.rules import READ
 from quorumlog.runtime.scheduler import Work, defer_if_long, scheduler_of_loop
 from quorumlog.types import Buffer

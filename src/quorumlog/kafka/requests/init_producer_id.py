@@ -10,8 +10,7 @@ epoch of that id. This fences the earlier producers of the id, and aborts their 
 
 from typing import Final
 
-from quorumlog.broker.access.call_rules import SOME_TOPIC
-from quorumlog.broker.transactions.limits import MAX_TIMEOUT_MS
+from quorumlog.access.call_rules import SOME_TOPIC
 from quorumlog.errors import PermissionDenied, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -24,6 +23,7 @@ from quorumlog.kafka.wire.messages.init_producer_id import (
 )
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.transaction_keys import Producer
+from quorumlog.transactions.limits import MAX_TIMEOUT_MS
 
 
 async def _handle(call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:

@@ -13,9 +13,9 @@ table* coordinates all groups in that, each of which has its keys under a *scope
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.broker.access.denials import UNDENIED
-from quorumlog.broker.groups.control import scopes_of
+from quorumlog.access.denials import UNDENIED
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError
+from quorumlog.groups.control import scopes_of
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import stored
 from quorumlog.kafka.groups.calls import describing

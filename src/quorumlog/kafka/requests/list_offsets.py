@@ -16,9 +16,7 @@ from enum import IntEnum
 from functools import partial
 from typing import Final, TypeVar
 
-from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.translation import NO_METHODS, translated
-from quorumlog.broker.values import Earliest, Fetch
 from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError, Unavailable
 from quorumlog.kafka import holes
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -36,6 +34,8 @@ from quorumlog.kafka.wire.messages.list_offsets import (
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
+from quorumlog.partition.uploaded import catalog_of
+from quorumlog.partition.values import Earliest, Fetch
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long

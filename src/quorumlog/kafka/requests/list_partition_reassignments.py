@@ -8,10 +8,8 @@ the topics that the caller may not describe.
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.access.call_rules import STORED
+from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.assignments import is_moving
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -23,6 +21,8 @@ from quorumlog.kafka.wire.messages.list_partition_reassignments import (
     OngoingPartitionReassignment,
     OngoingTopicReassignment,
 )
+from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.runtime.scheduler import Work, defer_if_long
 

@@ -2,7 +2,7 @@
 
 An admin client asks every broker, and joins the lists. The coordinator has all ids, and the other
 nodes list none. The filter of version 2 is not offered: its regular expression could keep a node
-busy for any time. Packed ids are omitted (``broker/transactions/packs.py``).
+busy for any time. Packed ids are omitted (``transactions/packs.py``).
 """
 
 from typing import Final

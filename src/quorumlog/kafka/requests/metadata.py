@@ -16,9 +16,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.admin.topics import creation
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.access.call_rules import STORED
+from quorumlog.admin.topics import creation
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -40,6 +39,7 @@ from quorumlog.kafka.wire.messages.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.names import check_topic_name, is_internal_table
 from quorumlog.protocol.topic_id import topic_id_of

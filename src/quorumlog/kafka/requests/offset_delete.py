@@ -8,7 +8,7 @@ deletion are repeated. Any node takes the request.
 
 from typing import Final
 
-from quorumlog.broker.access.denials import deleting_offsets
+from quorumlog.access.denials import deleting_offsets
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal

@@ -16,7 +16,7 @@ earlier one with its name. That number is the id of the Raft group of its first 
 from collections.abc import Sequence
 from typing import Final
 
-from quorumlog.broker.access.call_rules import STORED
+from quorumlog.access.call_rules import STORED
 from quorumlog.errors import NotFound, PermissionDenied, QuorumlogError, Unavailable
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import calls

@@ -15,10 +15,8 @@ A request has two steps, so that a producer can have several in flight:
 import asyncio
 from typing import Final
 
-from quorumlog.broker.access import denials
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.partition.uploaded import start_of
-from quorumlog.broker.values import ProduceAck
+from quorumlog.access import denials
+from quorumlog.access.call_rules import STORED
 from quorumlog.errors import (
     DiskFull,
     InvalidArgument,
@@ -42,6 +40,8 @@ from quorumlog.kafka.wire.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
+from quorumlog.partition.uploaded import start_of
+from quorumlog.partition.values import ProduceAck
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 from quorumlog.runtime.scheduler import Work, defer_if_long

@@ -14,8 +14,8 @@ the same password from another one.
 import secrets
 from typing import Final
 
-from quorumlog.broker.access.callers import Credentials
-from quorumlog.broker.access.gate import Gate
+from quorumlog.access.callers import Credentials
+from quorumlog.access.gate import Gate
 from quorumlog.errors import PermissionDenied, ProtocolError, Unauthenticated
 from quorumlog.kafka.call import OPEN, Api, Call, Peer, SignIn
 from quorumlog.kafka.requests.sasl_handshake import PLAIN

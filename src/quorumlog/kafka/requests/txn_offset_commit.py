@@ -2,7 +2,7 @@
 
 It goes to the coordinator of the group, which first asks the coordinator of transactions whether
 the group belongs to the producer's open transaction. From version 5 on, that question adds it. The
-offsets are *pending* until the end arrives (``broker/transactions/pending_offsets.py``).
+offsets are *pending* until the end arrives (``transactions/pending_offsets.py``).
 
 From version 3 on, the request can name the member that has read the records, and is refused unless
 that is in the group's present generation (KIP-447). As in Kafka, a request without a member is
@@ -12,12 +12,9 @@ taken even while the group has members, but not while they are native ones.
 from collections.abc import Mapping
 from typing import Final
 
-from quorumlog.broker.groups.control import value_of
-from quorumlog.broker.transactions import pending_offsets
-from quorumlog.broker.transactions.limits import MAX_PARTITIONS
-from quorumlog.broker.transactions.pending_offsets import PendingCommit, TransactionKey
 from quorumlog.client.groups.joining import position_key
 from quorumlog.errors import QuorumlogError
+from quorumlog.groups.control import value_of
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import calls, stored
@@ -38,6 +35,9 @@ from quorumlog.protocol.advice import LOST_COMMITS
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import topic_of_table
 from quorumlog.protocol.transaction_keys import Producer
+from quorumlog.transactions import pending_offsets
+from quorumlog.transactions.limits import MAX_PARTITIONS
+from quorumlog.transactions.pending_offsets import PendingCommit, TransactionKey
 
 _KNOWS_LOADING_FROM: Final = 2
 _ABORTABLE_FROM: Final = 4

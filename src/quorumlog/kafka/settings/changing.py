@@ -10,8 +10,6 @@ from dataclasses import asdict
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
-from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import InvalidArgument
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.errors import Refusal
@@ -38,6 +36,8 @@ from quorumlog.kafka.settings.meaning import (
 )
 from quorumlog.kafka.settings.shown import NATIVE
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.levels import LEVEL_0_4, too_low
+from quorumlog.metadata.model import Topic
 from quorumlog.protocol.topic_config import (
     COMPACT,
     DELETE,

@@ -8,8 +8,6 @@ from enum import IntEnum
 from math import ceil
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, count_machines
-from quorumlog.broker.transactions import limits as transaction_limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import broker_id
@@ -24,7 +22,9 @@ from quorumlog.kafka.settings.meaning import (
     majority_of,
     text_of,
 )
+from quorumlog.metadata.growth import DEFAULT_REPLICAS, count_machines
 from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.transactions import limits as transaction_limits
 
 
 class Resource(IntEnum):

@@ -1,4 +1,4 @@
-"""What Kafka's requests about transactions share. The coordinator is in ``broker/transactions/``.
+"""What Kafka's requests about transactions share. The coordinator is in ``transactions/``.
 
 ``calls`` has the permissions and the error codes, and ``confirmations`` the part of Produce.
 """

@@ -8,18 +8,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
-from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.transactions.limits import MAX_ID_BYTES
-from quorumlog.broker.transactions.rules import Cause, TransactionRefused
 from quorumlog.errors import InvariantViolation, PermissionDenied, QuorumlogError
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.lookups import READ_LIMIT_S, reading_within
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.metadata.levels import LEVEL_0_4, too_low
+from quorumlog.metadata.proposer import wait_for_metadata
 from quorumlog.permissions.rules import TRANSACTIONAL_ID
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.quoting import command_line
+from quorumlog.transactions.limits import MAX_ID_BYTES
+from quorumlog.transactions.rules import Cause, TransactionRefused
 
 
 class Codes(NamedTuple):

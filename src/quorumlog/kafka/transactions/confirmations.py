@@ -8,10 +8,7 @@ answer asks for all partitions of the request, so they share one call and one wr
 from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple
 
-from quorumlog.broker.access.call_rules import STORED
-from quorumlog.broker.partition.leader import LedPartition
-from quorumlog.broker.partition.transactions import Confirmation, Guard
-from quorumlog.broker.transactions.coordinator import Confirmed
+from quorumlog.access.call_rules import STORED
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.errors import Refusal
@@ -19,8 +16,11 @@ from quorumlog.kafka.transactions.calls import Codes, check_id
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.produce import ProduceRequest
 from quorumlog.log.format.batch import Draft
+from quorumlog.partition.leader import LedPartition
+from quorumlog.partition.transactions import Confirmation, Guard
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.transaction_keys import Producer
+from quorumlog.transactions.coordinator import Confirmed
 
 _ABORTABLE_FROM: Final = 11
 _ADDS_FROM: Final = 12

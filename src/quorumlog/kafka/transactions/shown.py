@@ -2,8 +2,8 @@
 
 from typing import Final, NamedTuple
 
-from quorumlog.broker.transactions.led_table import LedTable
 from quorumlog.protocol.transaction_keys import ABORTED, COMMITTED, EMPTY, ONGOING, Entry
+from quorumlog.transactions.led_table import LedTable
 
 PREPARE_COMMIT: Final = "PrepareCommit"
 PREPARE_ABORT: Final = "PrepareAbort"

@@ -17,7 +17,7 @@ from functools import partial
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
 from quorumlog.protocol import shared_directory as shared

@@ -23,7 +23,6 @@ from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Final
 
-from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import LogLocked, UnusableDirectory
@@ -41,6 +40,7 @@ from quorumlog.local.in_process.node_thread import (
 )
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
+from quorumlog.metadata.capacity import PartitionCapacity
 from quorumlog.node.core import Resources
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of

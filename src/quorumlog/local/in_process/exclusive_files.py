@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.runtime.affinity import at_fork

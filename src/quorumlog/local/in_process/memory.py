@@ -160,7 +160,7 @@ class InlineExecutor:
 
 class MemoryKeyStores:
     """The stores of the key indexes in memory, by Raft group. Implements
-    :class:`~quorumlog.broker.reconcilers.key_indexes.KeyStores`."""
+    :class:`~quorumlog.control.key_indexes.KeyStores`."""
 
     def __init__(self) -> None:
         self._stores: dict[RaftGroupId, MemoryKeyStore] = {}

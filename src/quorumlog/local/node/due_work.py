@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import OutcomeUnknown, StorageError, Unavailable
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.core import NodeCore
 from quorumlog.protocol.topic_config import DELETE
 from quorumlog.types import RaftGroupId

@@ -16,11 +16,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorumlog.access.callers import Caller
 from quorumlog.api.services import Services
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.model import Topic
+from quorumlog.control.controller import Controller
+from quorumlog.metadata.model import Topic
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.types import RaftGroupId
 

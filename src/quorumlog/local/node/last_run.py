@@ -12,7 +12,7 @@ import json
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from quorumlog.broker.reconcilers.cleaning.lone_clock import MAX_GAPS, ClockState, Gap
+from quorumlog.cleaning.lone_clock import MAX_GAPS, ClockState, Gap
 from quorumlog.ports import Disk
 
 NAME: Final = "node.last-run"

@@ -25,21 +25,21 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import quorumlog
+from quorumlog.access.audit import AuditLog
+from quorumlog.access.callers import Caller
+from quorumlog.access.gate import Gate
 from quorumlog.api.services import Services
-from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.audit import AuditLog
-from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import NEWEST, parse_level
-from quorumlog.broker.metadata.model import LOCAL_ADDRESS
-from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.local.node.due_work import do_due_work, partitions_to_visit
 from quorumlog.local.node.executor_share import ExecutorShare
 from quorumlog.local.node.first_use import FirstUse
 from quorumlog.local.node.idle import Sleeper
 from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
+from quorumlog.metadata._pb import metadata_pb2
+from quorumlog.metadata.levels import NEWEST, parse_level
+from quorumlog.metadata.model import LOCAL_ADDRESS
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import (
     CoreConfig,

@@ -5,15 +5,15 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import DuplicateNode, NodeRemoved, QuorumlogError, Unavailable, WrongCluster
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.node.identity import Identity, Seat
 from quorumlog.node.joining.bootstrap import Calls, Seeds
 from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
+from quorumlog.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)
@@ -101,7 +101,7 @@ async def check_own_address(
 
     The address may still be right, because some routers do not route connections back into the
     network that they come from. The other nodes check it reliably
-    (:mod:`quorumlog.broker.reconcilers.members.reachability`), but only once there is a cluster.
+    (:mod:`quorumlog.control.members.reachability`), but only once there is a cluster.
     """
     try:
         found = await identify(address)

@@ -30,8 +30,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Any, Protocol
 
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3
 from quorumlog.errors import InvariantViolation, QuorumlogError, StorageError, Unavailable
+from quorumlog.metadata.levels import LEVEL_0_1, LEVEL_0_3
 from quorumlog.node.identity import Identity, Proposal, Seat, random_id
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2

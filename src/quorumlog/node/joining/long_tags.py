@@ -17,14 +17,14 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.members.claim_check import is_address
-from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING
+from quorumlog.control.members.claim_check import is_address
 from quorumlog.discovery.wire.tags import encode_tags
 from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.net.peer_calls import Introduction
 from quorumlog.ports import Member, Membership
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks
+from quorumlog.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING
 
 _MORE_TAG: Final = "more"
 """The tag with the digest of the tags that were left out."""

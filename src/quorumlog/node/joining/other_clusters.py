@@ -15,17 +15,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, Introduction, PeerCalls
-from quorumlog.broker.reconcilers.members.claim_check import is_address
-from quorumlog.broker.status.gossip_view import RUNNING
+from quorumlog.control.members.claim_check import is_address
 from quorumlog.errors import QuorumlogError
+from quorumlog.metadata.state import MetadataState
+from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, Introduction, PeerCalls
 from quorumlog.node.joining.claims import Claim, Standing
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.quoting import command_line, shell_word
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.status.gossip_view import RUNNING
 from quorumlog.types import NodeId
 
 MAX_SUSPECTS: Final = 16

@@ -17,19 +17,19 @@ from dataclasses import replace
 
 from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.levels import parse_level
-from quorumlog.broker.metadata.model import NodeInfo
-from quorumlog.broker.peer_calls import Introduction, PeerCalls
-from quorumlog.broker.reconcilers.members.claim_check import objection_to
-from quorumlog.broker.reconcilers.members.registration import register
-from quorumlog.broker.status.gossip_view import RUNNING
+from quorumlog.control.controller import Controller
+from quorumlog.control.members.claim_check import objection_to
+from quorumlog.control.members.registration import register
 from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
+from quorumlog.metadata.levels import parse_level
+from quorumlog.metadata.model import NodeInfo
+from quorumlog.net.peer_calls import Introduction, PeerCalls
 from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.node.joining.long_tags import LongTags
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.replication.host import GroupHost
+from quorumlog.status.gossip_view import RUNNING
 from quorumlog.types import NodeId
 
 

@@ -17,13 +17,13 @@ import heapq
 from collections import Counter
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.status.backlogs import backlogs_here
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Labels, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.status.backlogs import backlogs_here
 from quorumlog.types import RaftGroupId
 
 CHECKPOINTS_PER_SCRAPE: Final = 5000

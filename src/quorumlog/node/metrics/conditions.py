@@ -23,17 +23,17 @@ from itertools import islice
 from statistics import linear_regression
 from typing import Final, NamedTuple
 
-from quorumlog.broker.partition.transaction_values import MANY_ABORTED, MAX_ABORTED
-from quorumlog.broker.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.node.metrics.limits import LIMITS, NEAR_SHARE
+from quorumlog.partition.transaction_values import MANY_ABORTED, MAX_ABORTED
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import MAX_GROUP_CHARACTERS
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.quoting import command_line, escaped
 from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.runtime.metrics import OTHER, Family, Labels
+from quorumlog.status.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
 
 MAX_PER_CONDITION: Final = 5
 """A node reports this number of findings of one condition, and then says that there are more. For

@@ -27,14 +27,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog.broker.groups.control import scopes_of
-from quorumlog.broker.groups.progress import GroupProgress, read_progress
 from quorumlog.broker.limits import MAX_POSITIONS
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.backlogs import Backlog, Position, backlogs_here
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
+from quorumlog.groups.control import scopes_of
+from quorumlog.groups.progress import GroupProgress, read_progress
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_progress import PartitionProgress
@@ -42,6 +41,7 @@ from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, de
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.status.backlogs import Backlog, Position, backlogs_here
 from quorumlog.tables.state import TableState
 from quorumlog.types import NodeId, RaftGroupId
 

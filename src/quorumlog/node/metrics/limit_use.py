@@ -8,19 +8,18 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.group_stores import shared
-from quorumlog.broker.metadata import model, permissions, quotas
-from quorumlog.broker.metadata.capacity import descriptors_of
-from quorumlog.broker.metadata.machine import MetadataMachine
-from quorumlog.broker.partition import client_state, transaction_values
-from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tables import NodeTables
-from quorumlog.broker.transactions import limits as transaction_limits
+from quorumlog.control.controller import Controller
+from quorumlog.groups.stores import shared
 from quorumlog.log import state_snapshot
+from quorumlog.metadata import model, permissions, quotas
+from quorumlog.metadata.capacity import descriptors_of
+from quorumlog.metadata.machine import MetadataMachine
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import MAX_PER_CONDITION
 from quorumlog.node.metrics.limits import NEAR_SHARE
+from quorumlog.partition import client_state, transaction_values
+from quorumlog.partition.machine import PartitionMachine
 from quorumlog.protocol import table_limits
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
@@ -29,6 +28,7 @@ from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.state import TableState
+from quorumlog.transactions import limits as transaction_limits
 from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:

@@ -20,12 +20,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import quorumlog
-from quorumlog.broker.metadata.growth import count_machines
-from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.quotas.tenants import Tenants
-from quorumlog.broker.reports.bucket import BucketFault
-from quorumlog.broker.status.backlogs import backlogs_at
-from quorumlog.broker.status.gossip_view import without_removed
+from quorumlog.access.quotas.tenants import Tenants
+from quorumlog.metadata.growth import count_machines
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import NodeCore, Resources
 from quorumlog.node.metrics import families as f
@@ -42,6 +39,9 @@ from quorumlog.ports import MemberState
 from quorumlog.runtime.metrics import Histogram, RequestMetrics, Samples
 from quorumlog.runtime.scheduler import scheduler_of_loop
 from quorumlog.runtime.system import descriptor_limit
+from quorumlog.status.backlogs import backlogs_at
+from quorumlog.status.gossip_view import without_removed
+from quorumlog.status.reports.bucket import BucketFault
 from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:

@@ -11,27 +11,27 @@ import math
 from collections import Counter
 from typing import Final
 
-from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.growth import count_active, replicas_due
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.traffic import Traffic
-from quorumlog.broker.partition.transaction_values import MANY_ABORTED
-from quorumlog.broker.partition.uploaded import aborted_of, catalog_of, start_of
-from quorumlog.broker.reconcilers.buckets.erasure import ErasureStatus
-from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
-from quorumlog.broker.status.held_back import held_back_in
-from quorumlog.broker.status.redundancy import needs_third_replica
 from quorumlog.broker.tables import NodeTables
+from quorumlog.control.controller import Controller
+from quorumlog.metadata.growth import count_active, replicas_due
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import LatePurge
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.traffic import Traffic
+from quorumlog.partition.transaction_values import MANY_ABORTED
+from quorumlog.partition.uploaded import aborted_of, catalog_of, start_of
 from quorumlog.protocol.names import LOCKS_TABLE, is_internal_table
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import NameLimit, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.status.held_back import held_back_in
+from quorumlog.status.redundancy import needs_third_replica
+from quorumlog.status.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.tables.server import TableServer
+from quorumlog.tiering.erasure import ErasureStatus
 from quorumlog.types import NodeId, RaftGroupId
 
 INTERNAL: Final = "(internal)"

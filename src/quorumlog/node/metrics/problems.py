@@ -15,9 +15,8 @@ from typing import Final, NamedTuple, NoReturn
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.status.survey import RECENT_S
 from quorumlog.errors import Unavailable
+from quorumlog.net.peer_calls import PeerCalls
 from quorumlog.node.metrics.conditions import OVER_TIME, LatePurge, NodeFacts, problems_of
 from quorumlog.node.metrics.history import INTERVAL_S, History
 from quorumlog.node.metrics.scraper import Scraper
@@ -27,6 +26,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.tasks import Tasks
+from quorumlog.status.survey import RECENT_S
 from quorumlog.types import NodeId
 
 WAIT_S: Final = 1.0

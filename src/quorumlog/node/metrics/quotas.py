@@ -7,8 +7,8 @@ which requests were delayed.
 
 from collections import Counter
 
-from quorumlog.broker.quotas.storage import Storage
-from quorumlog.broker.quotas.tenants import Tenants
+from quorumlog.access.quotas.storage import Storage
+from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.quotas import DEFAULT
 from quorumlog.runtime.metrics import Samples

@@ -2,9 +2,8 @@
 
 from collections.abc import Callable
 
+from quorumlog.access.callers import Credentials, NodeTokens
 from quorumlog.api.permissions_service import AUTH_TAG
-from quorumlog.broker.access.callers import Credentials, NodeTokens
-from quorumlog.broker.status.gossip_view import EXPOSED_TAG, PUBLIC_TAG
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import ConfigError
 from quorumlog.net.addresses import is_loopback, parse_address
@@ -14,6 +13,7 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.ports.clear_text import is_exposed
 from quorumlog.permissions.tokens import node_token
 from quorumlog.runtime.logger import get_logger
+from quorumlog.status.gossip_view import EXPOSED_TAG, PUBLIC_TAG
 
 _log = get_logger(__name__)
 

@@ -8,8 +8,8 @@ operator's knowledge.
 
 from http import HTTPStatus
 
-from quorumlog.broker.access.callers import Credentials, credentials_of_http
-from quorumlog.broker.access.gate import Gate
+from quorumlog.access.callers import Credentials, credentials_of_http
+from quorumlog.access.gate import Gate
 from quorumlog.errors import Unauthenticated
 from quorumlog.http.origins import check_host, check_origin
 from quorumlog.net.addresses import is_loopback, parse_address

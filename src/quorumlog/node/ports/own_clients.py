@@ -16,8 +16,8 @@ from typing import Any, Generic
 
 from google.protobuf.message import Message
 
+from quorumlog.access.callers import Caller, Credentials, NodeTokens
 from quorumlog.api.serving.methods import Method
-from quorumlog.broker.access.callers import Caller, Credentials, NodeTokens
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, Connector, MessageT, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable

@@ -7,6 +7,7 @@ import grpc
 from grpc_reflection.v1alpha import reflection
 
 import quorumlog
+from quorumlog.access.gate import Gate
 from quorumlog.api.admin_service import AskProblems
 from quorumlog.api.health_service import HEALTH, HealthService
 from quorumlog.api.peers.calls import GrpcPeerCalls
@@ -15,7 +16,6 @@ from quorumlog.api.services import Services
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.api.serving.grpc_relay import GrpcRelay
 from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
-from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.gateway.services import GatewayServices, NewClient

@@ -12,14 +12,14 @@ Before that gap it gets what other files still know::
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.reconcilers.takeovers import skip_lost_offsets
+from quorumlog.control.takeovers import skip_lost_offsets
 from quorumlog.log.format.batch import MAX_GAP, Batch, gap_batch
 from quorumlog.log.inspection.damage import Point, Span
 from quorumlog.log.inspection.repair import gap_batches
 from quorumlog.log.inspection.repair_actions import Gap
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.replication.catch_up.generations import Generation
 from quorumlog.types import Index, Term
 

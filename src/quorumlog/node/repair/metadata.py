@@ -10,16 +10,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.damage import ORIGIN, Point
 from quorumlog.log.inspection.quarantine import Quarantine
 from quorumlog.log.opening.install import DRAFT_NAME, commit_install, is_emptied
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, encode_snapshot
+from quorumlog.metadata import snapshot as metadata_snapshot
+from quorumlog.metadata.levels import LEVEL_0_3
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
 from quorumlog.node.identity import Identity
 from quorumlog.node.repair.stored_members import intact_batches, newest_state, plain
 from quorumlog.ports import Disk

@@ -23,8 +23,6 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog.broker.metadata.levels import LEVEL_0_6
-from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
@@ -52,6 +50,8 @@ from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.repair_command import LAST_RESORT, repair_command
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.paths import LIST_NAME, first_index_of_index, first_indexes_of
+from quorumlog.metadata.levels import LEVEL_0_6
+from quorumlog.metadata.model import Topic
 from quorumlog.node.repair import lost_end, metadata
 from quorumlog.node.repair.stopped_node import StoppedNode
 from quorumlog.node.repair.stored_members import newest_state, stored_members

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.errors import KeyMissing, ProtocolError, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.inspection.journal_check import examine_journal
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.repair.metadata import StoredMetadata, read_metadata
 from quorumlog.node.repair.stored_members import stored_members

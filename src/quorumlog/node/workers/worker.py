@@ -18,10 +18,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from quorumlog.broker.admin.worker_count import WorkerCount
-from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.status.gossip_view import WORKERS_TAG
+from quorumlog.admin.worker_count import WorkerCount
 from quorumlog.errors import NodeRemoved
+from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import random_id
 from quorumlog.node.log_output import print_in_background
@@ -43,6 +42,7 @@ from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
+from quorumlog.status.gossip_view import WORKERS_TAG
 
 _PR_SET_PDEATHSIG: Final = 1
 """The option of prctl(2) that names the signal which a process gets when its parent ends."""

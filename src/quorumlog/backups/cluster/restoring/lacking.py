@@ -26,9 +26,9 @@ from quorumlog.backups.cluster.stored.manifest import (
     unavailable_text,
 )
 from quorumlog.backups.cluster.stored.objects import can_decrypt, key_of
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, StorageError
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.metadata.state import MetadataState
 from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 

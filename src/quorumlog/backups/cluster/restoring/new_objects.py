@@ -26,8 +26,9 @@ from typing import Final
 from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint
 from quorumlog.backups.cluster.stored.objects import has_active_key
 from quorumlog.backups.cluster.stored.pieces import Piece
-from quorumlog.broker.tiering.catalog import Catalog, partition_folder
-from quorumlog.broker.tiering.objects import (
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.bucket.catalog import Catalog, partition_folder
+from quorumlog.partition.bucket.objects import (
     Block,
     Extent,
     decode_head,
@@ -36,10 +37,9 @@ from quorumlog.broker.tiering.objects import (
     encode_page,
     extent_of_object,
 )
-from quorumlog.broker.tiering.registry import Registry
-from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
-from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
 from quorumlog.runtime.tasks import for_each
+from quorumlog.tiering.registry import Registry
 from quorumlog.types import Index, Offset, RaftGroupId
 
 PAGE_OBJECTS: Final = TieringConfig().page_objects

@@ -40,14 +40,7 @@ from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import Uploads, find_uploads
-from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
-from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producers import ProducerMemory
-from quorumlog.broker.reconcilers.cleaning.producer_memory import remembered_batches
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.cleaning.producer_memory import remembered_batches
 from quorumlog.errors import ConfigError
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
@@ -56,6 +49,13 @@ from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import save_snapshot
+from quorumlog.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.metadata.levels import LEVEL_0_3
+from quorumlog.metadata.model import PartitionInfo
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.producers import ProducerMemory
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.topic_config import UNSET, TopicConfig

@@ -53,11 +53,6 @@ from quorumlog.backups.cluster.stored.pieces import (
     unreadable,
 )
 from quorumlog.backups.expiry import NO_RECORDS, Expiry, expiry_of, oldest_in_catalog
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.objects import Block, Extent
 from quorumlog.errors import Corrupt, NotFound
 from quorumlog.log.format.batch import (
     TRANSACTIONAL,
@@ -68,6 +63,11 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.state_snapshot import StateSnapshot
+from quorumlog.metadata.model import Topic
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.objects import Block, Extent
+from quorumlog.partition.snapshot import PartitionState
+from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 

@@ -57,13 +57,13 @@ from quorumlog.backups.cluster.stored.objects import (
     state_in,
 )
 from quorumlog.backups.cluster.stored.pieces import UploadedPart
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import Corrupt, KeyMissing, NotFound, ProtocolError
 from quorumlog.log.format.batch import Batch, Kind, gap_batch
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import StateSnapshot
+from quorumlog.metadata.model import Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.storage import ObjectStorage, TieringConfig
 from quorumlog.ports import Bucket
 from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 

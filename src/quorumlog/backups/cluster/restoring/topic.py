@@ -35,21 +35,21 @@ from quorumlog.backups.cluster.restoring.partition import (
 )
 from quorumlog.backups.cluster.restoring.point import Point, time_text
 from quorumlog.backups.cluster.restoring.transactions import TopicTransactions
-from quorumlog.broker.metadata.growth import count_machines, with_target
-from quorumlog.broker.metadata.levels import LEVEL_0_4
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producers import ProducerTable
-from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.objects import Block
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
 from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches, join_batches
 from quorumlog.log.format.compression import for_any_reader
 from quorumlog.log.format.kafka.work import Work, at_once
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
+from quorumlog.metadata.growth import count_machines, with_target
+from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.objects import Block
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.producers import ProducerTable
+from quorumlog.partition.snapshot import PartitionState
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.topic_config import AS_PRODUCED, kafka_edits_between
 from quorumlog.protocol.topic_id import text_of, topic_id_of

@@ -20,13 +20,13 @@ from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.kafka_transactions.decisions import Copies, Decisions, table_named
 from quorumlog.backups.kafka_transactions.traces import PartitionTrace, TableTrace
 from quorumlog.backups.repair import clock_margin_ms
-from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.errors import NotFound
 from quorumlog.log.cleaning.record_filter import without_aborted
 from quorumlog.log.format.batch import TRANSACTIONAL, Batch, Draft, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.reading.aborted import AbortedRange, AbortedRanges
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.runtime.tasks import for_each
 from quorumlog.types import RaftGroupId

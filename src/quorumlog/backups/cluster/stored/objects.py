@@ -4,7 +4,7 @@ A part is the header of a segment, followed by batches as that segment would sto
 that encrypts segments also encrypts backups. A snapshot of a state machine is cut into the bodies
 of COMMAND batches, and so is encrypted in the same way.
 
-The copies from object storage have another format (:mod:`quorumlog.broker.tiering.objects`).
+The copies from object storage have another format (:mod:`quorumlog.partition.bucket.objects`).
 
 A *part* is the unit in which a backup of a cluster is stored: a whole object in the backup's
 location, or a range of one. Taking a backup encodes the parts, and a restore decodes them. A
@@ -15,7 +15,6 @@ takes the place of batches which compaction has removed.
 from collections.abc import Iterable, Iterator, Sequence
 
 from quorumlog.backups.cluster.stored.manifest import Boundary
-from quorumlog.broker.tiering.objects import decode_head
 from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
 from quorumlog.log.format.batch import (
     MAX_BODY_BYTES,
@@ -31,6 +30,7 @@ from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
+from quorumlog.partition.bucket.objects import decode_head
 from quorumlog.types import Index, Offset, Term
 
 

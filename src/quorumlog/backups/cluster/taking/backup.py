@@ -58,9 +58,6 @@ from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies, 
 from quorumlog.backups.cluster.taking.packs import Packer, repack
 from quorumlog.backups.cluster.taking.pruning import find_limit
 from quorumlog.backups.copying import MAX_PASSES, SHORT_PASS_S
-from quorumlog.broker.metadata.deleted import is_staged
-from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
-from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -71,6 +68,9 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.metadata.deleted import is_staged
+from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4
+from quorumlog.metadata.model import PartitionInfo
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.runtime.tasks import for_each

@@ -22,12 +22,12 @@ from typing import Final
 from quorumlog.backups.cluster.calls import Read
 from quorumlog.backups.cluster.stored.manifest import Boundary, LogEntry, Stored
 from quorumlog.backups.cluster.stored.objects import batches_of_state, continuing, is_compacted
-from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.start_command import StartCommand, repeats_transactions
-from quorumlog.broker.partition.transaction_state import TransactionState
 from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.state_snapshot import STATE_WITH_TRANSACTIONS, decode_snapshot
+from quorumlog.partition.snapshot import PartitionState
+from quorumlog.partition.start_command import StartCommand, repeats_transactions
+from quorumlog.partition.transaction_state import TransactionState
 from quorumlog.protocol._pb.backup_pb2 import ReadLogResponse
 
 CHUNK_BYTES: Final = 16 * 1024 * 1024

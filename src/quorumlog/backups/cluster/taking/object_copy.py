@@ -38,16 +38,16 @@ from quorumlog.backups.cluster.stored.manifest import (
 )
 from quorumlog.backups.cluster.stored.objects import has_active_key
 from quorumlog.backups.cluster.stored.pieces import piece_of
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.objects import (
+from quorumlog.errors import ConfigError, StorageError
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.partition.bucket.catalog import Catalog
+from quorumlog.partition.bucket.objects import (
     Block,
     Extent,
     decode_extents,
     encode_blocks,
     encode_extents,
 )
-from quorumlog.errors import ConfigError, StorageError
-from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.ports import Bucket
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.tasks import for_each

@@ -1,0 +1,208 @@
+"""Keeps the key indexes of the partitions on this node, as the settings of their topics say.
+
+A *key index* leads from a key to its records in one partition. It is not replicated: each replica
+builds its own from its log, and keeps it in a *store*, which is an SQLite file named after the
+partition's Raft group. The reconciler runs on every node, for leaders and followers alike.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, Protocol
+
+from quorumlog.errors import QuorumlogError
+from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.segments.disk_errors import lacks_space
+from quorumlog.metadata.state import MetadataState
+from quorumlog.partition.bucket.reader import BucketReader
+from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.key_pages import KeyPages
+from quorumlog.ports import Executor
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import NodeId, RaftGroupId
+
+_log = get_logger(__name__)
+
+KEY_INDEXES: Final = "key-indexes"
+"""The directory of the stores, in the data directory of a node."""
+
+_FOLLOW_S: Final = 1.0
+"""How often the indexes follow their logs. Reads by key do not wait for that."""
+
+_OPEN_RETRY_S: Final = 0.1
+"""The interval while some indexes are not open, because their replicas are not."""
+
+
+class KeyStores(Protocol):
+    """The stores of the key indexes of one node. All calls block."""
+
+    def open(self, group: RaftGroupId) -> KeyStore:
+        """Raises DamagedIndex or StorageError: it cannot be opened or created."""
+        ...
+
+    def stored(self) -> Sequence[RaftGroupId]:
+        """The groups that have a store."""
+        ...
+
+    def sizes(self) -> Mapping[RaftGroupId, int]:
+        """The bytes that the stores take on the node's disk."""
+        ...
+
+    def remove(self, group: RaftGroupId) -> None:
+        """Delete the store of a group. It must be closed."""
+        ...
+
+
+class SqliteKeyStores:
+    """The real :class:`KeyStores`: one SQLite file for each Raft group, in one directory.
+
+    Args:
+        prepare: called with the path of a file before SQLite opens it.
+    """
+
+    def __init__(self, directory: str, prepare: Callable[[str], None] = lambda _: None) -> None:
+        self._directory = Path(directory)
+        self._prepare = prepare
+
+    def path_of(self, group: RaftGroupId) -> Path:
+        return self._directory / f"{group}.sqlite"
+
+    def open(self, group: RaftGroupId) -> KeyStore:
+        # Imported here, because most nodes do not need SQLite.
+        from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+
+        self._directory.mkdir(exist_ok=True)
+        path = str(self.path_of(group))
+        return SqliteKeyStore(path, before_use_of_path=lambda: self._prepare(path))
+
+    def stored(self) -> Sequence[RaftGroupId]:
+        names = (path.stem for path in self._directory.glob("*.sqlite"))
+        return sorted(RaftGroupId(int(name)) for name in names if name.isdecimal())
+
+    def sizes(self) -> Mapping[RaftGroupId, int]:
+        sizes: dict[RaftGroupId, int] = {}
+        for group in self.stored():
+            # It may have been removed just now.
+            with suppress(FileNotFoundError):
+                sizes[group] = self.path_of(group).stat().st_size
+        return sizes
+
+    def remove(self, group: RaftGroupId) -> None:
+        for path in self._directory.glob(f"{group}.sqlite*"):
+            path.unlink(missing_ok=True)
+
+
+class KeyIndexReconciler:
+    """The owner of this node's open key indexes, which are in ``indexes`` by their Raft group.
+
+    It opens an index for each replica of a topic with the setting ``key_index``, closes the others,
+    and lets all of them follow their logs. A failure affects only one partition, which is tried
+    again at the next call.
+    """
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        host: GroupHost,
+        metadata: MetadataState,
+        stores: KeyStores,
+        has_descriptors: Callable[[RaftGroupId], bool],
+        executor: Executor,
+        reader: BucketReader,
+        is_caught_up: Callable[[], bool],
+    ) -> None:
+        """
+        Args:
+            has_descriptors: tells whether file descriptors are reserved for the index of a group.
+            executor: only for indexes, because building one takes long.
+            is_caught_up: tells whether ``metadata`` contains everything that was committed before
+                this node started.
+        """
+        self.indexes: dict[RaftGroupId, PartitionKeyIndex] = {}
+        self._failures: dict[RaftGroupId, Exception] = {}
+        """Why the indexes that are not open have failed to open."""
+        self._node_id = node_id
+        self._host = host
+        self._metadata = metadata
+        self._stores = stores
+        self._has_descriptors = has_descriptors
+        self._executor = executor
+        self._reader = reader
+        self._pages = KeyPages()
+        self._is_caught_up = is_caught_up
+        self._stored: set[RaftGroupId] | None = None
+        """The Raft groups that have a store on disk; None: the directory was not listed yet."""
+
+    async def reconcile(self) -> float | None:
+        """Open, close and advance the indexes. The controller calls this in a loop.
+
+        Returns the seconds until the next call, or None if no partition here needs an index.
+        """
+        assigned = {
+            partition.group
+            for topic, partition in self._metadata.groups_of(self._node_id)
+            if topic.config.key_index
+        }
+        for group in self._failures.keys() - assigned:
+            del self._failures[group]
+        replicas = {group: self._host.replicas.get(group) for group in assigned}
+        for group, index in list(self.indexes.items()):
+            # An index belongs to one replica object, so a reopened replica needs a new index.
+            if replicas.get(group) is not index.replica:
+                del self.indexes[group]
+                await index.close()
+        for group, replica in replicas.items():
+            is_due = group not in self.indexes and self._has_descriptors(group)
+            if is_due and replica is not None and _is_readable(replica):
+                await self._open(group, replica)
+        # Old metadata may not show an index that is needed, and rebuilding one takes long.
+        if self._is_caught_up():
+            await self._remove_unused(assigned)
+        for index in self.indexes.values():
+            index.advance()
+        if not assigned:
+            return None
+        return _FOLLOW_S if len(self.indexes) == len(assigned) else _OPEN_RETRY_S
+
+    def lacks_space(self, group: RaftGroupId) -> bool:
+        """Whether the index of ``group`` is not open because the disk is full."""
+        return lacks_space(self._failures.get(group))
+
+    async def close(self) -> None:
+        while self.indexes:
+            _, index = self.indexes.popitem()
+            await index.close()
+        self._pages.clear()
+
+    async def _open(self, group: RaftGroupId, replica: Replica) -> None:
+        try:
+            store = await self._executor.run(partial(self._stores.open, group))
+            index = PartitionKeyIndex(replica, store, self._executor, self._reader, self._pages)
+            await index.open()
+        except (DamagedIndex, QuorumlogError, OSError) as error:
+            if str(self._failures.get(group)) != str(error):
+                _log.warning("key_index_not_opened", group=group, error=str(error))
+            self._failures[group] = error
+            return
+        self._failures.pop(group, None)
+        self.indexes[group] = index
+        if self._stored is not None:
+            self._stored.add(group)
+
+    async def _remove_unused(self, assigned: set[RaftGroupId]) -> None:
+        """Delete the stores of partitions that this node does not have any more, or whose topics
+        have no index any more."""
+        if self._stored is None:
+            self._stored = set(await self._executor.run(self._stores.stored))
+        for group in self._stored - assigned:
+            await self._executor.run(partial(self._stores.remove, group))
+            self._stored.discard(group)
+
+
+def _is_readable(replica: Replica) -> bool:
+    """Whether ``replica`` is open and not fenced, and no snapshot waits for its log to catch up."""
+    return replica.takes_part and replica.pending_state is None

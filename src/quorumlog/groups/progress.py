@@ -1,0 +1,82 @@
+"""Tells from the keys of a consumer group or a queue how far it is, for metrics and operators.
+
+It reads the state of the group's table in memory (``protocol/group_keys.py`` lists the keys). A
+*source* is one partition of a topic. A queue can have very many keys, so the reading pauses
+whenever its time slice is used up.
+
+``node/metrics/group_lag.py`` calls this on the node that leads the table. A *position* is the next
+offset that the group reads in a source. A queue also has keys for the records that it has taken and
+not finished. Each of these keys is a *chunk*, with the states of up to 64 consecutive offsets.
+"""
+
+from collections import Counter
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+
+from quorumlog.groups.control import rows_in_pages, rows_of
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Member, Source
+from quorumlog.protocol.group_progress import PartitionProgress
+from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.tables.state import TableState
+
+
+@dataclass(slots=True)
+class GroupProgress:
+    """The progress of one consumer group or queue.
+
+    Attributes:
+        partitions: for each partition that has a position.
+        members: the number of members that subscribe to each topic.
+        other_keys: the number of keys of members and unfinished records that were read. The caller
+            limits the work of one scrape by it.
+    """
+
+    partitions: dict[Source, PartitionProgress] = field(default_factory=dict)
+    members: Counter[str] = field(default_factory=Counter)
+    other_keys: int = 0
+
+
+async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
+    """Read the progress from ``state``. If that changes meanwhile, the keys differ in age.
+    ``scope`` is that of a group in the shared table, which has no queues."""
+    group = GroupProgress()
+    # A token is the number that identifies a member, and a delivered record names its holder by it.
+    # So the tokens tell whether the queue consumer of a delivered record still exists.
+    tokens = set()
+    async for rest, value in _values(state, scope + keys.MEMBER):
+        group.other_keys += 1
+        if (member := keys.decode(Member, value)) is not None:
+            tokens.add(keys.number_of(rest))
+            group.members.update(member.topics)
+    async for rest, value in _values(state, scope + keys.POSITION):
+        source = Source.parse(rest)
+        offset = keys.number_of(value)
+        if source is not None and offset is not None:
+            group.partitions[source] = PartitionProgress(offset, offset)
+    async for rest, value in _values(state, keys.REDRIVE):
+        # A queue reads its dead letters only up to this offset, not to the end of their topic.
+        source = Source.parse(rest)
+        if source in group.partitions:
+            group.partitions[source].end = keys.number_of(value)
+    # A source is *blocked* if the queue is at a limit, so that its later records have to wait.
+    async for rest, _ in _values(state, keys.BLOCKED):
+        source = Source.parse(rest)
+        if source in group.partitions:
+            group.partitions[source].is_blocked = True
+    if not any(rows_of(state, keys.PENDING, 1)):
+        return group  # a consumer group, or a queue without unfinished records
+    for source, progress in group.partitions.items():
+        async for rest, value in _values(state, f"{keys.PENDING}{source}/"):
+            group.other_keys += 1
+            if (chunk := keys.number_of(rest)) is not None:
+                progress.add_chunk(chunk, value, tokens)
+        await defer_if_long(Work.REQUEST)
+    return group
+
+
+async def _values(state: TableState, prefix: str) -> AsyncIterator[tuple[str, bytes]]:
+    """The keys that begin with ``prefix``, without it, and their values."""
+    for key, row in rows_in_pages(state, prefix):
+        yield key[len(prefix) :], row.value or b""
+        await defer_if_long(Work.REQUEST)

@@ -1,0 +1,554 @@
+"""The key index of one partition on this node.
+
+The index leads from a key and a *version*, the number of a record within its key, to the record's
+offset. Event stores need it to read a stream, and to append only at an expected version.
+
+The index is not replicated. Each replica derives it from its log, and builds it again if it is
+damaged. Its *store* on disk follows the committed batches in the background, and has those through
+``covered_index``. The leader also keeps the keys of the later batches in memory (``KeyedAppends``),
+so that it can check an append without waiting for the store.
+
+``control/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.
+An *entry* is one version of a key with its offset. A *page* is the records of one response, and
+``KeyPages`` caches recent ones for repeated reads. The index also covers the records that have
+moved to the bucket, so a rebuild downloads them.
+
+The event loop uses only what is in memory. Threads query the store and read the disk, for appends
+through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_reads`.
+"""
+
+import asyncio
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple, TypeVar
+
+from quorumlog.errors import (
+    InvariantViolation,
+    NotLeader,
+    OffsetOutOfRange,
+    QuorumlogError,
+    StorageError,
+    Unavailable,
+)
+from quorumlog.log.format.batch import Batch, Draft
+from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
+from quorumlog.log.key_index.buffered_store import BufferedKeyStore
+from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.reading import EncodedRecord, PageReader
+from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
+from quorumlog.log.key_index.truncation import Truncation
+from quorumlog.log.pacer import Stopped
+from quorumlog.partition.bucket.reader import BucketReader
+from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
+from quorumlog.partition.key_pages import KeyPages, KnownPage
+from quorumlog.partition.key_reads import read_from_log
+from quorumlog.partition.uploaded import UploadedRecords
+from quorumlog.ports import Executor
+from quorumlog.protocol.advice import INDEX_IS_BUILT
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.cached_reads import WouldBlock
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
+
+_log = get_logger(__name__)
+
+T = TypeVar("T")
+
+_MAX_GAP: Final = 1000
+"""The most batches by which the store may be behind the log for the leader to check conditions. A
+new leader reads them before its first append."""
+
+_HELD_RECORDS: Final = 4000
+"""With more records in the leader's memory, the store follows at once. To drop many of them, or to
+visit them in a garbage collection, would pause the event loop."""
+
+_KEYS_PER_QUERY: Final = 32
+"""Few, because a key can be as large as a record."""
+
+_BUILD_RECORDS: Final = 20_000
+"""If a store lacks more records than these when it is opened or cleared, it is being *built*. Calls
+by key then wait for it, although there may be few batches: reading them would fill the memory,
+and do the work twice."""
+
+_BUILD_WAIT_S: Final = 2.0
+"""After this much of a build, calls are refused at once. A call that waited longer would run into
+the timeout of its attempt, and its client would not learn the cause."""
+
+_CATCH_UP_TIMEOUT_S: Final = 5.0
+_RETRY_S: Final = 0.05
+
+
+class _LookedUp(NamedTuple):
+    """The outcome of ``prepare`` for an append that has waited, and is about to be repeated."""
+
+    draft: Draft
+    conditions: ExpectedVersions | None
+    last_index: int
+    outcome: PreparedBatch | Exception
+
+
+class PartitionKeyIndex:
+    """The key index of one replica, for callers in the event loop.
+
+    Blocking work runs on ``executor``. :meth:`advance` has to be called from time to time.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        store: KeyStore,
+        executor: Executor,
+        reader: BucketReader,
+        pages: KeyPages,
+    ) -> None:
+        self.replica = replica
+        self._executor = executor
+        self._uploaded = UploadedRecords(replica, reader)
+        buffered = BufferedKeyStore(store, writes_through=True)
+        self._index = KeyIndex(replica.log, buffered, self._uploaded, caches=True)
+        self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
+        self._pages = pages
+        self._owner_of_pages = object()
+        """Not this index itself, because its pages stay in the cache after it is closed."""
+        self.lookups = KeyLookups(replica, self._index, self._appends)
+        self._looked_up: _LookedUp | None = None
+        self._stall = ""
+        """Why the index has last failed to advance, as the end of an error message; or empty."""
+        self._is_closing = False
+        self._damage: DamagedIndex | None = None
+        """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
+        self._advancing: asyncio.Task[None] | None = None
+        self._build_index = 0
+        """The last batch of the latest build. 0: there was none."""
+        self._build_deadline_s = 0.0
+
+    async def open(self) -> None:
+        """Raises StorageError."""
+        await self._executor.run(self._index.open)
+        self._note_build()
+
+    def _note_build(self) -> None:
+        if self._index.missing_records > _BUILD_RECORDS:
+            self._build_index = self.replica.log.last_index
+            self._build_deadline_s = asyncio.get_running_loop().time() + _BUILD_WAIT_S
+
+    def _is_building(self) -> bool:
+        covered_index = self._index.covered_index
+        return covered_index < self._build_index and covered_index < self.replica.applied_index
+
+    def _must_wait_for_build(self) -> bool:
+        """Whether calls may not use the log in place of the store. They may if the build cannot
+        continue, as on a full disk."""
+        return not self._stall and self._is_building()
+
+    async def close(self) -> None:
+        self._is_closing = True
+        self._index.stop()
+        if self._advancing is not None:
+            await asyncio.wait([self._advancing])
+        await self.lookups.until_returned()
+        await self._executor.run(self._index.close)
+
+    def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
+        """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
+
+        Only for the leader, which must append the batch before the next call, or not at all. Raises
+        what that method raises, except DamagedIndex, and also LookupNeeded and NotLeader. After
+        IndexBehind, the caller awaits :meth:`catch_up` and tries again.
+        """
+        if self._build_index and conditions is not None and self._must_wait_for_build():
+            raise IndexBehind
+        try:
+            prepared = self._prepare(draft, conditions)
+        except WouldBlock:
+            raise LookupNeeded(partial(self._look_up, draft, conditions)) from None
+        except DamagedIndex as error:
+            self._damage = error
+            self.advance()
+            if conditions is not None:
+                raise IndexBehind from error
+            # An append without conditions does not have to wait for the rebuild.
+            return PreparedBatch(draft, (), ())
+        if self._appends.held_records > _HELD_RECORDS and not self._stall:
+            self.advance()
+        return prepared
+
+    def _prepare(self, draft: Draft, conditions: ExpectedVersions | None) -> PreparedBatch:
+        known, self._looked_up = self._looked_up, None
+        if (
+            known is None
+            or known.last_index != self.replica.log.last_index
+            or (known.draft, known.conditions) != (draft, conditions)
+        ):
+            prepare = partial(self._appends.prepare, draft, conditions)
+            return self.lookups.at_once(prepare, draft.record_count)
+        if isinstance(known.outcome, Exception):
+            raise known.outcome
+        return known.outcome
+
+    async def _look_up(self, draft: Draft, conditions: ExpectedVersions | None) -> None:
+        prepare = partial(self._appends.prepare, draft, conditions)
+        outcome: PreparedBatch | Exception
+        try:
+            outcome = await self.lookups.run(prepare, draft.record_count)
+        except Exception as error:
+            outcome = _closed() if self._is_closing else error
+        self._looked_up = _LookedUp(draft, conditions, self.replica.log.last_index, outcome)
+        # Another check may refuse the append before it asks for this.
+        asyncio.get_running_loop().call_soon(self._forget_lookup)
+
+    def _forget_lookup(self) -> None:
+        self._looked_up = None
+
+    def advance(self) -> None:
+        """Add the batches that were applied since the last call, in the background."""
+        if self._advancing is None and (
+            self._damage is not None or self._index.covered_index < self.replica.applied_index
+        ):
+            self._advancing = asyncio.ensure_future(self._advance())
+
+    async def _advance(self) -> None:
+        try:
+            if self._damage is not None:
+                try:
+                    await self._executor.run(partial(self._index.discard, self._damage))
+                finally:
+                    self._damage = None  # not earlier, or a read could find the store empty
+                self._note_build()
+            if await self._add_uploaded():
+                through, parse = self.replica.applied_index, self._appends.versions_of
+                await self._executor.run(partial(self._index.advance, through, parse))
+                self._stall = ""
+        except DamagedIndex as error:
+            self._damage = error
+        except QuorumlogError as error:
+            # The next call tries again.
+            self._stall = f". It cannot continue: {error}"
+            _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
+        finally:
+            self._advancing = None
+
+    @property
+    def lacks_uploaded(self) -> bool:
+        """Whether the index needs batches that only the bucket has."""
+        return self._index.first_needed(self._index.covered_index + 1) is None
+
+    async def _add_uploaded(self) -> bool:
+        """Add the batches that only the bucket has. Returns whether those of the log can follow."""
+        index = self._index
+        while self._uploaded.is_known and not self._is_closing:
+            if not self.lacks_uploaded:
+                return True
+            batches = await self._uploaded.batches_from(index.covered_index + 1)
+            self._stall = ""
+            await self._executor.run(partial(index.add_older, batches))
+        return False
+
+    async def catch_up(self) -> None:
+        """Wait until the index contains everything that is applied now.
+
+        Raises:
+            Unavailable: it does not within some seconds, because it is being rebuilt.
+        """
+        wanted = self.replica.applied_index
+        deadline_s = asyncio.get_running_loop().time() + _CATCH_UP_TIMEOUT_S
+        try:
+            async with asyncio.timeout_at(
+                self._build_deadline_s if self._is_building() else deadline_s
+            ):
+                while self._index.covered_index < wanted or self._damage is not None:
+                    covered = self._index.covered_index
+                    self.advance()
+                    if self._advancing is not None:
+                        await asyncio.wait([self._advancing])
+                    if self._index.covered_index <= covered:
+                        await asyncio.sleep(_RETRY_S)
+        except TimeoutError:
+            raise Unavailable(
+                f"{INDEX_IS_BUILT}: {self._index.covered_index} of {wanted} batches are done"
+                f"{self._stall}"
+            ) from None
+
+    async def read(
+        self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
+    ) -> tuple[list[EncodedRecord], bool]:
+        """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
+        whether there may be more. It is as new as what is applied now. Raises as :meth:`catch_up`.
+        """
+        if reverse:
+            return await self._read(key, version, limit, reverse, min_offset)
+        # If the last read of this key began at the same place, only newer records are read.
+        name = (self._owner_of_pages, key)
+        start = (version, min_offset)
+        page = self._known_page(key, start, limit)
+        if page is not None:
+            _, _, _, last_version = page.records[-1]
+            rest = limit - len(page.records)
+            newer, has_more = await self._read(key, last_version + 1, rest, False, min_offset)
+            # Compared after that read, because it may wait for the index to apply a deletion.
+            if page.deleted == self._deleted():
+                return self._extend(name, page, newer, has_more), has_more
+        page = KnownPage.empty(key, start, self._deleted())
+        records, has_more = await self._read(key, version, limit, False, min_offset)
+        return self._extend(name, page, records, has_more), has_more
+
+    def peek(
+        self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
+    ) -> tuple[list[EncodedRecord], bool]:
+        """As :meth:`read` at the leader, for any thread. It takes no lock and changes nothing, so
+        the node never depends on that thread.
+
+        Raises:
+            WouldBlock: memory does not have the answer, or records were deleted meanwhile.
+        """
+        replica = self.replica
+        # In this order: a deletion that has begun by now is then among the applied batches.
+        deleted = self._deleted()
+        committed = range(min_offset, replica.high_watermark.value)
+        applied_index = replica.applied_index
+        if self._is_closing or self._damage is not None or not self.lookups.is_current:
+            raise WouldBlock
+        older: list[EncodedRecord] = []
+        known = None if reverse else self._known_page(key, (version, min_offset), limit)
+        if known is not None and known.deleted == deleted:
+            older = known.records
+            _, _, _, last_version = older[-1]
+            version, limit = last_version + 1, limit - len(older)
+        entries = self._appends.peek(key, version, limit, committed, applied_index, reverse=reverse)
+        page = PageReader(entries)
+        while not page.read_some(replica.log.peek_batches_at):
+            pass
+        if len(page.records) < len(entries) or deleted != self._deleted() or not replica.serving:
+            raise WouldBlock
+        return older + page.records, len(entries) == limit
+
+    def follow_log(self) -> None:
+        """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by
+        key does this work, and gets its error."""
+        try:
+            self.lookups.at_once(self._appends.follow)
+        except InvariantViolation:
+            raise
+        except (WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
+            pass
+
+    def _known_page(self, key: bytes, start: tuple[int, int], limit: int) -> KnownPage | None:
+        """The page with which a read begins, unless records were deleted since."""
+        page = self._pages.get((self._owner_of_pages, key))
+        fits = page is not None and page.start == start and len(page.records) < limit
+        return page if fits else None
+
+    def _deleted(self) -> tuple[int, int]:
+        """A value that changes whenever records are deleted."""
+        return self._index.deletions, self._index.start_offset
+
+    def _extend(
+        self, name: Hashable, page: KnownPage, newer: list[EncodedRecord], has_more: bool
+    ) -> list[EncodedRecord]:
+        """Return the records of ``page`` and ``newer``, and keep them for the next read."""
+        if not newer:
+            return page.records
+        page = page.extended(newer)
+        # A single record may be a tombstone. When compaction removes it, the versions of its key
+        # begin again, and the index counts that deletion only a moment later.
+        if not has_more and len(page.records) > 1:
+            self._pages.put(name, page)
+        return page.records
+
+    async def _read(
+        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
+    ) -> tuple[list[EncodedRecord], bool]:
+        """As :meth:`read`, without the known pages."""
+        try:
+            while True:
+                entries = await self._entries(key, version, limit, reverse, min_offset)
+                if not entries:
+                    return [], False
+                deletions = self._index.deletions
+                page = await self._read_page(entries)
+                records, count = page.records, page.count
+                if len(records) < count and deletions != self._index.deletions:
+                    continue  # it may have some of the records of one deletion, and lack the others
+                has_more = count < len(entries) or count == limit
+                if records or not has_more:
+                    return records, has_more
+                # Compaction has removed all these records. An empty page would end the read.
+                version = entries[count - 1].version + (-1 if reverse else 1)
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
+        except QuorumlogError as error:
+            self._check_open(error)
+            raise
+
+    async def _entries(
+        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
+    ) -> Sequence[Entry]:
+        """The entries for :meth:`read`. If possible, the newest ones come from memory, because
+        :meth:`catch_up` costs a transaction, which is several times a read."""
+        replica, index = self.replica, self._index
+        is_built = not (self._build_index and self._must_wait_for_build())
+        if is_built and self._damage is None and replica.serving:
+            before = index.deletions, index.discards
+            committed = range(min_offset, replica.high_watermark.value)
+            plan = partial(self._appends.query, key, version, limit, committed, reverse=reverse)
+            try:
+                query = await self.lookups.run(plan)
+            except IndexBehind:
+                query = None
+            if query is not None:
+                entries = await replica.read(query)
+                if before == (index.deletions, index.discards):
+                    return entries
+        return await self._query(
+            partial(index.entries, key, version, limit, reverse=reverse, min_offset=min_offset)
+        )
+
+    async def _query(self, query: Callable[[], T]) -> T:
+        """Ask the index when it has everything that is applied now. Raises as :meth:`catch_up`."""
+        try:
+            while True:
+                discards = self._index.discards
+                await self.catch_up()
+                result = await self.replica.read(query)
+                if discards == self._index.discards:
+                    return result
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
+        except QuorumlogError as error:
+            self._check_open(error)
+            raise
+
+    def _check_open(self, error: QuorumlogError) -> None:
+        """Let the client try again if ``error`` may come from files that were closed meanwhile."""
+        if self._is_closing or self.replica.log.is_closed:
+            raise _closed() from error
+
+    async def _read_page(self, entries: Sequence[Entry]) -> PageReader:
+        """The records of the first ``entries``, from either the log or the bucket."""
+        log = self.replica.log
+        while entries[0].offset >= log.start_offset:
+            start_offset = log.start_offset
+            if entries[-1].offset < start_offset:
+                entries = [entry for entry in entries if entry.offset >= start_offset]
+            try:
+                return await read_from_log(self.replica, entries)
+            except OffsetOutOfRange:
+                # If the start has moved, the records may be in the bucket now.
+                if log.start_offset == start_offset:
+                    raise
+        offsets = [entry.offset for entry in entries if entry.offset < log.start_offset]
+        batches = await self._uploaded.batches_at(offsets)
+        page = PageReader(list(takewhile(lambda entry: entry.offset in batches, entries)))
+        while not page.read_some(lambda _: batches):
+            await defer_if_long(Work.READ)
+        return page
+
+    async def batch_at(self, offset: int) -> Batch:
+        """The batch with the record at ``offset``, which need not be committed. Only for the
+        leader. Raises as the reads of ``UploadedRecords``."""
+        replica = self.replica
+        term = replica.core.term
+
+        def check_leads() -> None:
+            # Another leader may have replaced the batch, so neither a result nor an error counts.
+            if replica.core.term != term or not replica.serving:
+                raise NotLeader("the leader changed before the append")
+
+        try:
+            batch = await replica.read(partial(replica.log.batch_at, offset))
+        except Exception as error:
+            check_leads()
+            if not isinstance(error, OffsetOutOfRange) or offset >= replica.log.start_offset:
+                raise
+            return await self._uploaded.batch_at(offset)
+        check_leads()
+        return batch
+
+    async def keys(
+        self, prefix: bytes, after: bytes | None, limit: int
+    ) -> tuple[Sequence[bytes], bytes | None]:
+        """A page of up to ``limit`` keys whose newest record has a value, and the key after which
+        to continue, if there may be more. Raises as :meth:`catch_up`."""
+        return await self._query(partial(self._present_keys, prefix, after, limit))
+
+    def _present_keys(
+        self, prefix: bytes, after: bytes | None, limit: int
+    ) -> tuple[Sequence[bytes], bytes | None]:
+        kept: list[bytes] = []
+        size_bytes = 0
+        for count, key in enumerate(self._keys(prefix, after), 1):
+            if self._index.is_present(key):
+                kept.append(key)
+            size_bytes += len(key)
+            if count == limit or size_bytes >= PAGE_BYTES:
+                return kept, key
+        return kept, None
+
+    def _keys(self, prefix: bytes, after: bytes | None) -> Iterator[bytes]:
+        while True:
+            found = self._index.keys(prefix, after, _KEYS_PER_QUERY)
+            yield from found
+            if len(found) < _KEYS_PER_QUERY:
+                return
+            after = found[-1]
+
+    async def truncation(self, key: bytes, before_version: int) -> Truncation | None:
+        """The command that deletes the records of ``key`` before a version, except its newest one.
+
+        None: there are no such records. Raises as :meth:`catch_up`.
+        """
+        return await self._query(partial(self._index.truncation, key, before_version))
+
+    @property
+    def covered_index(self) -> int:
+        """The store has the keys of all batches through this index."""
+        return self._index.covered_index
+
+    def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
+        """Forget the records that compaction removes from the ``changed`` batches.
+
+        Called on the thread of compaction. Raises Stopped if the index is damaged or closed, or
+        cannot be written.
+        """
+        try:
+            self._index.forget_compacted(changed)
+        except DamagedIndex as error:
+            self._damage = error
+            raise Stopped from error
+        except StorageError as error:
+            _log.warning("key_index_not_compacted", group=self.replica.group, error=str(error))
+            raise Stopped from error
+
+    async def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
+        """Forget the id of a record that was erased from the bucket."""
+        await self._run(partial(self._index.forget_record_id, record_id, offset))
+
+    async def may_have_deleted(self, ranges: Sequence[range], before_index: int) -> list[bool]:
+        """For each range of offsets, whether a batch before ``before_index`` may have deleted a
+        record in it. Raises Unavailable while the index is being built."""
+        await self.catch_up()
+        return await self._run(partial(self._index.may_have_deleted, ranges, before_index))
+
+    async def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        """Forget which records the batches before ``before_index`` have deleted, because they are
+        erased from the bucket now. ``with_holes``: also forget the ranges of offsets for which the
+        index cannot tell whether records were deleted."""
+        await self._run(partial(self._index.forget_deleted, before_index, with_holes=with_holes))
+
+    async def _run(self, function: Callable[[], T]) -> T:
+        try:
+            return await self._executor.run(function)
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
+
+    def _damaged(self, error: DamagedIndex) -> NotLeader:
+        """Begin the rebuild, and return an error after which the client tries again."""
+        self._damage = error
+        self.advance()
+        return NotLeader("the key index of this partition is damaged, and is being rebuilt")
+
+
+def _closed() -> NotLeader:
+    return NotLeader("this node has closed the key index of the partition")

@@ -1,0 +1,18 @@
+"""Finds the transaction of Kafka that holds back the readers of a replica on this node."""
+
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.uploaded import stable_offset_of
+from quorumlog.replication.replica import Replica
+from quorumlog.status.reports.held_back import HeldBack
+
+
+def held_back_in(replica: Replica) -> HeldBack | None:
+    """None: ``replica`` has no open transaction, or is not that of a partition."""
+    machine = replica.state_machine
+    if not isinstance(machine, PartitionMachine) or machine.transactions.first_open_offset is None:
+        return None
+    oldest = machine.transactions.open[0]
+    waiting_records = max(replica.high_watermark.value - stable_offset_of(replica), 0)
+    return HeldBack(
+        replica.group, oldest.began_ms, waiting_records, oldest.producer_id, oldest.after_revision
+    )

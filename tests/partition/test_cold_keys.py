@@ -1,0 +1,308 @@
+"""Calls by key that wait for the disk, while the test changes their partition."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager
+
+import pytest
+
+from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.errors import ConditionFailed, NotLeader, Overloaded
+from quorumlog.kafka.appending import Appender
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
+from quorumlog.log.key_index.versions import RECORD_ID, versions_of
+from quorumlog.partition import produce_queues
+from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.protocol.topic_id import ANY_TOPIC
+from quorumlog.runtime.cached_reads import WouldBlock, may_block
+from quorumlog.runtime.scheduler import Work
+from quorumlog.types import RecordData
+from sim.tiering import SimBucket
+from support.brokers import Brokers
+from support.steps import let_steps_take
+from support.virtual_time import simulated
+
+EVENTS = 20
+
+
+def event(key=b"key", value=bytes(500), record_id=None):
+    headers = {RECORD_ID: record_id} if record_id else {}
+    return Draft.of(encode_body([RecordData(value, key, headers)]), 1)
+
+
+class Cold(Brokers):
+    """``a`` is the new leader of a partition, and its reads in threads wait for the test."""
+
+    log, retention = LogConfig(segment_bytes=2048), RetentionConfig(interval_s=0.5)
+
+    def __init__(self):
+        super().__init__()
+        self.bucket = SimBucket(asyncio.get_running_loop(), random.Random(1))
+        self.held_reads = self.early_reads = 0
+        self.disk_answers = asyncio.Event()
+
+    def tiering(self, node):
+        return TieringConfig(bucket=self.bucket, object_bytes=2048, block_bytes=1024)
+
+    async def run(self, read):
+        """The first ``early_reads`` happen before the wait, and the others after it."""
+        self.held_reads += 1
+        result = self.nodes["a"].run(read) if self.held_reads <= self.early_reads else None
+        await self.disk_answers.wait()
+        return read() if result is None else result.result()
+
+    def evict_records(self):
+        batches_at = self.replica.log.batches_at
+
+        def from_disk(offsets):
+            if not may_block():
+                raise WouldBlock
+            return batches_at(offsets)
+
+        self.replica.log.batches_at = from_disk
+
+    async def held(self, call):
+        task = asyncio.ensure_future(call)
+        await asyncio.sleep(0.01)
+        assert not task.done()
+        return task
+
+    async def held_load(self):
+        """A load that has its entries, and has read the first quarter of its records."""
+        self.disk_answers.set()
+        await self.versions()
+        await asyncio.sleep(11)  # until its page is dropped
+        self.disk_answers.clear()
+        self.evict_records()
+        self.held_reads, self.early_reads = 0, 1
+        return await self.held(self.versions())
+
+    async def versions(self):
+        found = []
+        while True:
+            page = await self.broker.read_key("t", 0, b"key", found[-1] + 1 if found else 0)
+            found += [version for _, _, _, version in page.records]
+            if not page.has_more:
+                return found
+
+    def append(self, expected, **fields):
+        return self.broker.append_keyed("t", 0, event(**fields), {b"key": expected})
+
+
+@asynccontextmanager
+async def cold_stream(**config):
+    async with Cold() as cluster:
+        await cluster.create("t", replicas=3, leader="b", key_index=True, **config)
+        await asyncio.sleep(1)
+        for number in range(EVENTS):
+            await cluster.leader.produce("t", 0, event(record_id=b"%d" % number))
+            await cluster.leader.produce("t", 0, event(b"other"))
+        await cluster.lead("t", "a")
+        await asyncio.sleep(2)
+        cluster.replica = cluster.nodes["a"].host.replicas[cluster.group("t")]
+        cluster.replica.reads._executor = cluster
+        try:
+            yield cluster
+        finally:
+            cluster.disk_answers.set()
+
+
+@simulated
+async def test_the_scattered_reads_of_a_stream_overlap_and_delay_no_append():
+    async with cold_stream() as cluster:
+        load = await cluster.held_load()
+        assert cluster.held_reads == 4
+        await cluster.append(EVENTS - 1)
+        cluster.disk_answers.set()
+        assert await load == [*range(EVENTS)]
+
+
+@simulated
+async def test_a_stream_in_use_needs_no_thread():
+    async with cold_stream() as cluster:
+        cluster.disk_answers.set()
+        await cluster.versions()
+        cluster.held_reads = 0
+        for count in range(EVENTS, EVENTS + 3):
+            await cluster.append(count - 1)
+            await asyncio.sleep(2)  # until the store has it
+            assert await cluster.versions() == [*range(count + 1)]
+        assert cluster.held_reads == 0
+
+
+@simulated
+async def test_a_long_cached_stream_is_read_in_steps():
+    async with cold_stream() as cluster:
+        cluster.disk_answers.set()
+        for _ in range(7 * EVENTS):
+            await cluster.broker.produce("t", 0, event())
+        scheduler = let_steps_take(0.001)
+        assert await cluster.versions() == [*range(8 * EVENTS)]
+        assert scheduler.waited_s[Work.READ]
+
+
+@simulated
+async def test_a_load_omits_the_records_that_retention_deletes_meanwhile():
+    async with cold_stream() as cluster:
+        load = await cluster.held_load()
+        cluster.replica.reads._executor = cluster.nodes["a"]
+        await cluster.broker.delete_before("t", 0, 30)
+        await asyncio.sleep(2)
+        cluster.disk_answers.set()
+        assert await load == [*range(15, EVENTS)]
+
+
+@simulated
+async def test_a_load_follows_its_records_into_the_bucket():
+    async with cold_stream(local_retention_bytes=64 * 1024) as cluster:
+        load = await cluster.held_load()
+        cluster.replica.reads._executor = cluster.nodes["a"]
+        for _ in range(60):
+            await cluster.broker.produce("t", 0, event(None, bytes(1500)))
+        await asyncio.sleep(10)
+        assert cluster.replica.log.start_offset > EVENTS
+        cluster.disk_answers.set()
+        assert await load == [*range(EVENTS)]
+
+
+@simulated
+async def test_a_load_has_no_gap_if_its_key_is_truncated_and_erased_meanwhile():
+    async with cold_stream(cleanup="scavenge", min_compaction_lag_ms=1) as cluster:
+        load = await cluster.held_load()
+        cluster.replica.reads._executor = cluster.nodes["a"]
+        await cluster.broker.truncate_key("t", 0, b"key", 15)
+        async with asyncio.timeout(600):
+            while cluster.replica.log.batch_at(20).header.kind is not Kind.GAP:
+                await cluster.broker.produce("t", 0, event(b"other", bytes(20_000)))
+                cluster.now_ms += 10_000
+                await asyncio.sleep(10)
+        cluster.disk_answers.set()
+        assert await load == [*range(15, EVENTS)]
+
+
+@simulated
+async def test_a_load_is_retried_if_the_topic_is_deleted_meanwhile():
+    async with cold_stream() as cluster:
+        load = await cluster.held_load()
+        await cluster.delete("t")
+        await asyncio.sleep(5)
+        cluster.disk_answers.set()
+        with pytest.raises(NotLeader):
+            await load
+
+
+@simulated
+async def test_no_append_comes_between_a_check_in_a_thread_and_its_append():
+    async with cold_stream() as cluster:
+        cluster.early_reads = 1
+        first = await cluster.held(cluster.append(EVENTS - 1))
+        second = await cluster.held(cluster.append(EVENTS - 1))
+        plain = await cluster.held(cluster.broker.produce("t", 0, event()))
+        cluster.disk_answers.set()
+        assert (await first).versions == (EVENTS,)
+        with pytest.raises(ConditionFailed):
+            await second
+        await plain
+        assert await cluster.versions() == [*range(EVENTS + 2)]
+
+
+@simulated
+async def test_a_cancelled_append_keeps_others_waiting_until_its_thread_ends():
+    async with cold_stream() as cluster:
+        (await cluster.held(cluster.append(EVENTS - 1))).cancel()
+        second = await cluster.held(cluster.append(EVENTS - 1))
+        assert cluster.held_reads == 1
+        cluster.disk_answers.set()
+        assert (await second).versions == (EVENTS,)
+
+
+@simulated
+async def test_a_check_is_repeated_if_another_node_has_led_meanwhile():
+    async with cold_stream() as cluster:
+        cluster.early_reads = 1
+        append = await cluster.held(cluster.append(EVENTS - 1))
+        await cluster.lead("t", "b")
+        await cluster.leader.produce("t", 0, event())
+        await cluster.lead("t", "a")
+        cluster.disk_answers.set()
+        with pytest.raises(ConditionFailed):
+            await append
+
+
+@simulated
+async def test_a_retry_is_not_acknowledged_by_a_read_from_an_earlier_term():
+    async with cold_stream() as cluster:
+        cluster.disk_answers.set()
+        await cluster.append(EVENTS - 1, record_id=b"new")
+        cluster.disk_answers.clear()
+        cluster.evict_records()
+        retry = await cluster.held(cluster.append(EVENTS - 1, record_id=b"new"))
+        await cluster.lead("t", "b")
+        cluster.disk_answers.set()
+        with pytest.raises(NotLeader):
+            await retry
+
+
+@simulated
+async def test_batches_keep_their_order_behind_a_lookup_up_to_a_limit(monkeypatch):
+    monkeypatch.setattr(produce_queues, "_MAX_BYTES", 2200)
+    async with cold_stream() as cluster:
+        keys = b"key", None, b"other", b"key"
+        outcomes = [await cluster.held(cluster.broker.produce("t", 0, event(key))) for key in keys]
+        with pytest.raises(Overloaded):
+            cluster.broker.produce("t", 0, event())
+        cluster.disk_answers.set()
+        offsets = [(await outcome).base_offset for outcome in outcomes]
+        assert offsets == [*range(2 * EVENTS, 2 * EVENTS + 4)]
+        versions = [versions_of(cluster.replica.log.batch_at(offset))[1] for offset in offsets]
+        assert versions == [(EVENTS,), (), (EVENTS,), (EVENTS + 1,)]
+
+
+@simulated
+async def test_an_append_does_not_wait_for_all_lookups_of_a_bulk_producer():
+    async with cold_stream() as cluster:
+        let_steps_take(0)
+        bulk = Draft.of(encode_body([RecordData(b"", b"other")] * 300), 300)
+        outcomes = [await cluster.held(cluster.broker.produce("t", 0, bulk)) for _ in range(4)]
+        append = await cluster.held(cluster.append(EVENTS - 1))
+        cluster.disk_answers.set()
+        await asyncio.gather(*outcomes)
+        assert (await append).base_offset == 2 * EVENTS + 300
+
+
+@simulated
+async def test_a_change_of_the_leader_does_not_hide_the_cancellation_of_a_retry():
+    async with cold_stream() as cluster:
+        cluster.disk_answers.set()
+        await cluster.append(EVENTS - 1, record_id=b"new")
+        cluster.disk_answers.clear()
+        cluster.evict_records()
+        retry = await cluster.held(cluster.append(EVENTS - 1, record_id=b"new"))
+        await cluster.lead("t", "b")
+        retry.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await retry
+
+
+async def from_kafka(broker):
+    return await (await Appender(broker).append("t", 0, event(), lambda: True))
+
+
+async def at_offset(broker):
+    return await broker.append_at("t", 0, event(), 2 * EVENTS)
+
+
+async def in_group(broker):
+    return (await broker.append_together("t", 0, [(event(), {})], 0, ANY_TOPIC, None))[0]
+
+
+@pytest.mark.parametrize("append", [from_kafka, at_offset, in_group])
+@simulated
+async def test_each_kind_of_append_waits_for_its_versions(append):
+    async with cold_stream() as cluster:
+        appending = await cluster.held(append(cluster.broker))
+        cluster.disk_answers.set()
+        batch = cluster.replica.log.batch_at((await appending).base_offset)
+        assert versions_of(batch)[1] == (EVENTS,)
