@@ -102,6 +102,16 @@ def test_a_column_gets_a_type_that_damages_no_cell(cells, values, note):
     assert note in notes[0] if note else not notes
 
 
+def test_options_find_a_column_in_capitals_unless_that_is_ambiguous():
+    data = b"ID,At,N\nx,1970-01-01T00:00:01Z,7"
+    assert records_in(data, key_field="id", time_field="at", types={"n": "text"}) == [
+        RecordData(b'{"ID":"x","At":"1970-01-01T00:00:01Z","N":"7"}', b"x", timestamp=1000)
+    ]
+    assert records_in(b"ID,id\nx,y", key_field="id")[0].key == b"y"
+    with pytest.raises(InvalidArgument, match="no field 'id': it has 'ID', 'Id'"):
+        records_in(b"ID,Id\nx,y", key_field="id")
+
+
 def test_the_last_row_can_decide_the_type():
     records = records_in(b"zip\n" + b"10115\n" * 2000 + b"01067\n", format="csv")
     assert records[0].value == b'{"zip":"10115"}'
@@ -141,7 +151,7 @@ def test_json_keeps_its_digits_and_loses_nan():
         (b"Report\nt;a\nx;1", "--header-line"),
         (b"x,1\ny,2", "line 1 may not be the header"),
         (b"t,t\n1,2", "'t' twice"),
-        (b"T,a\n1,2", "no field 't': it has 'T', 'a'"),
+        (b"u,a\n1,2", "no field 't': it has 'u', 'a'"),
         (b'\n{"a":1}', "line 2.*no field 't'"),
         (b'\n\n{"t":', "line 3 is not JSON"),
         (b'[{"t":1}]', "line 1.*one JSON object"),

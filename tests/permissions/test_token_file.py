@@ -9,6 +9,7 @@ import pytest
 from quorumlog import AsyncClient, Client, ConfigError, Rule, Unauthenticated
 from quorumlog.cli.connect import checked_token_file
 from quorumlog.client.consuming import topic_finder
+from quorumlog.permissions.tokens import new_secret, read_token
 from support.group_members import fill
 from support.renewer import is_renewed_externally
 from support.waiting import until
@@ -134,3 +135,9 @@ def test_the_renewer_of_leases_has_the_token_file_of_its_client(secured, tmp_pat
     (tmp_path / "token").write_text(secured.token)
     with Client(secured.address, token=tmp_path / "token") as client:
         assert is_renewed_externally(client)
+
+
+def test_a_token_file_may_come_from_an_editor_on_windows(tmp_path):
+    secret = new_secret()
+    (tmp_path / "token").write_bytes(f"{secret}\r\n".encode("utf-8-sig"))
+    assert read_token(tmp_path / "token") == secret

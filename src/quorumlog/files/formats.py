@@ -2,7 +2,7 @@
 
 :func:`format_of` decides from the options, the name and the *head* of the file, which is its
 first bytes. :func:`read` then starts the reader of that format. ``lines`` makes a record of each
-line as it is. ``csv``, ``jsonl`` and ``parquet`` have *rows*, whose fields become a JSON object.
+line. ``csv``, ``jsonl`` and ``parquet`` have *rows*, whose fields become a JSON object.
 ``json`` has whole records, as ``consume --output json`` prints them.
 """
 
@@ -14,9 +14,10 @@ from typing import Final
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.files.csv.reader import read_csv
 from quorumlog.files.json_lines import read_json_records, read_json_rows
+from quorumlog.files.lines import is_wide_text, read_lines
 from quorumlog.files.rows import Block, Notify, ReadOptions
 from quorumlog.files.source import Source
-from quorumlog.files.text import encoding_of, is_binary, read_lines
+from quorumlog.files.text import encoding_of, is_binary
 
 _SUFFIXES: Final = {
     ".csv": "csv",
@@ -62,7 +63,7 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
             return "jsonl" if text[:1] in "{[" else "csv"
         if evident and hint:
             hint(f"each line is appended as it is: to import the file, pass --input {evident}")
-    if is_binary(source.head):
+    if is_binary(source.head) and not is_wide_text(source.head):
         what = "binary" if encoding == "utf-8" else f"binary or {encoding}"
         raise InvalidArgument(
             f"the input is {what}: pass its format with --input, or --input lines to split its "
@@ -75,7 +76,7 @@ def read(source: Source, format: str, options: ReadOptions, notify: Notify) -> I
     """Return the records of ``source`` from its start. CSV and Parquet need a stored source: a
     file, or a pipe that ``Source.store`` has copied to one."""
     if format == "lines":
-        return read_lines(source.chunks(), options.key_sep)
+        return read_lines(source, options)
     if format == "json":
         return read_json_records(source, options)
     if format == "jsonl":

@@ -1,20 +1,15 @@
-"""Splits the bytes of a file that is imported into lines, as they are or as text.
-
-:func:`read_lines` makes a record of each line, and decodes nothing. :func:`text_lines` decodes the
-lines for the readers of CSV and JSON lines. A *block* has the records of consecutive lines, and its
-*bad rows* are the lines that cannot become records.
-"""
+"""Recognizes text and its encoding, and decodes its lines for the readers of CSV and JSON."""
 
 import codecs
 import io
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import BadRow, Block, too_large
-from quorumlog.files.source import READ_BYTES, Source
-from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
+from quorumlog.files.rows import too_large
+from quorumlog.files.source import Source
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
 MAX_LINE_CHARACTERS: Final = 8 * MAX_CONFIGURED_RECORD_BYTES
 """JSON takes up to six characters for a byte of a record."""
@@ -55,52 +50,6 @@ def encoding_of(head: bytes, given: str | None) -> str:
     if given is None and re.match(rb"(?:\0[\t-~]){4}", head):
         return "utf-16-be"
     return given or "utf-8"
-
-
-def read_lines(chunks: Iterable[bytes], key_sep: str | None) -> Iterator[Block]:
-    """Yield each line as a record, without its newline. The last line does not need one.
-
-    With ``key_sep``, the bytes before its first occurrence are the key, and the rest is the value.
-    """
-    rest: list[bytes] = []  # the parts of the line whose end has not arrived
-    rest_bytes, number = 0, 1
-    for data in chunks:
-        first, newline, others = data.partition(b"\n")
-        rest.append(first)
-        rest_bytes += len(first)
-        if newline:
-            lines = others.split(b"\n")
-            last = lines.pop()
-            yield _block([b"".join(rest), *lines], number, key_sep)
-            number += 1 + len(lines)
-            rest, rest_bytes = [last], len(last)
-        if rest_bytes > MAX_CONFIGURED_RECORD_BYTES + READ_BYTES:
-            # The rest of the line is not read, because it may be endless.
-            raise too_large(f"line {number}", rest_bytes, MAX_CONFIGURED_RECORD_BYTES, "more than ")
-    if rest_bytes:
-        yield _block([b"".join(rest)], number, key_sep)
-
-
-def _block(lines: list[bytes], first: int, key_sep: str | None) -> Block:
-    if key_sep is None:
-        return Block(range(first, first + len(lines)), lines)
-    separator = key_sep.encode()
-    numbers: list[int] = []
-    records: list[RecordData] = []
-    bad_rows: list[BadRow] = []
-
-    def text_of_line(number: int) -> str:
-        return lines[number - first].decode(errors="surrogateescape")
-
-    for number, line in enumerate(lines, first):
-        key, found, value = line.partition(separator)
-        if found:
-            numbers.append(number)
-            records.append(RecordData(value, key))
-        else:
-            reason = f"line {number} has no key separator {key_sep!r}"
-            bad_rows.append(BadRow(number, reason, text_of_line(number)))
-    return Block(numbers, records, bad_rows=bad_rows, text_of=lambda at: text_of_line(numbers[at]))
 
 
 def text_lines(source: Source, encoding: str | None) -> Iterator[list[str]]:

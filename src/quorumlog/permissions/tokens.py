@@ -103,7 +103,7 @@ def chosen_token(
 def read_token(path: str | os.PathLike[str]) -> str:
     """Return the token in a file. Raises ConfigError if there is none."""
     try:
-        with open(path, encoding="ascii", errors="replace") as file:
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
             token = chosen_token(file.read(_MAX_FILE_CHARACTERS))
     except OSError as error:
         # Without the path, which may be a token by mistake.

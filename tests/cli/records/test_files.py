@@ -92,6 +92,18 @@ def test_binary_input_is_split_only_on_request(cluster):
 
 
 @pytest.mark.cluster
+def test_an_import_that_has_kept_carriage_returns_continues(client, tmp_path):
+    path = tmp_path / "lines.txt"
+    command = ("produce", "t", str(path), "--resume", "--partition", "0")
+    path.write_bytes(b"a\r\n")
+    cli(*command, "--input", "lines")
+    path.write_bytes(b"a\r\nb\r\n")
+    assert "carriage returns" in cli(*command).err
+    assert "already imported" in cli(*command).out
+    assert [record.value for record in stored(client, "t")] == [b"a\r", b"b"]
+
+
+@pytest.mark.cluster
 def test_finished_grown_and_changed_files(client, path):
     assert load(path).out == "30 records acknowledged in topic t\n"
     assert "already imported (30 records)" in load(path).out

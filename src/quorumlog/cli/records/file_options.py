@@ -156,14 +156,15 @@ _OPTIONS: Final = (
         "--input",
         "format",
         type=click.Choice(["lines", *_ROWS, "json"]),
-        help="Read this format. lines: each line is a value. csv, jsonl, parquet: each row becomes "
-        "a JSON object. json: whole records, as `consume --output json` prints them.",
+        help="Read this format. lines: the exact bytes of each line are a value, with any byte "
+        "order mark and carriage return. csv, jsonl, parquet: each row becomes a JSON object. "
+        "json: whole records, as `consume --output json` prints them.",
     ),
     click.option(
         "--key-sep",
         metavar="S",
         callback=_parsed(_key_separator),
-        help="Split each line into key and value at the first S.",
+        help="Split each line into key and value at the first S. Blank lines are skipped.",
     ),
     click.option("--key-field", metavar="NAME", help="Take the key from this field of each row."),
     click.option(

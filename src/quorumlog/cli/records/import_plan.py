@@ -164,7 +164,7 @@ class Planner:
             if digests.get(progress.records) == progress.digest:
                 steps.append(self._continuing(file, earlier, progress.records))
             elif earlier.id in file.reinterpreted:
-                # The rows of this CSV file are the same, but are read in another way now. For
+                # The rows of this file are the same, but are read in another way now. For
                 # example, a new row with 9.5 has turned an imported 10 into 10.0.
                 steps.append(self._continuing(file, earlier, file.reinterpreted[earlier.id]))
         return steps

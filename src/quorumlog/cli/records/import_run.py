@@ -168,7 +168,7 @@ class ImportRun:
         if last_line is not None:
             file.ends_with_newline = last_line.is_whole
             file.has_waiting_line = last_line.is_waiting
-        if self._format == "csv":
+        if self._format in ("csv", "lines"):
             self._look_for_earlier_readings(file, source, options)
         source.check_digest(digest)
 
@@ -189,7 +189,9 @@ class ImportRun:
         for earlier in {each.id: each for each in candidates if each is not None}.values():
             if self._request.again and earlier.progress.is_finished:
                 continue
-            reading = reinterpret(file, source, options, self._request.partition, earlier.progress)
+            reading = reinterpret(
+                file, source, self._format, options, self._request.partition, earlier.progress
+            )
             if reading is not None:
                 file.reinterpreted[earlier.id] = reading.covered
                 self._note(file, reading.change)

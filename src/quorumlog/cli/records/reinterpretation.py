@@ -1,7 +1,8 @@
-"""Continues the import of a CSV file whose old rows now give other records.
+"""Continues the import of a file whose old rows now give other records.
 
-A new row can change the type of a column, and release 0.3 has left out rows of empty cells. The
-hash of the progress then differs, although the imported rows are still at the start of the file.
+A new row can change the type of a CSV column, release 0.3 has left out rows of empty cells, and
+releases up to 0.5 have kept the carriage returns of plain lines. The hash of the progress then
+differs, although the imported rows are still at the start of the file.
 
 An *import* is ``quorumlog produce`` with a file. Its *progress* is the number of records that it
 has appended, and their hash. A *reading* is one way to turn the rows into records.
@@ -12,11 +13,13 @@ that the command may continue.
 import hashlib
 import sys
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import NamedTuple
 
 from quorumlog.cli.records.file_check import CheckedFile, digests_of, hashed
 from quorumlog.cli.records.import_history import Progress
-from quorumlog.files.csv.history import earlier_readings
+from quorumlog.files.csv.history import EarlierReading, earlier_readings
+from quorumlog.files.lines import read_lines
 from quorumlog.files.rows import Block, ReadOptions
 from quorumlog.files.source import Source
 from quorumlog.log.format.records import encode_record, record_data
@@ -37,6 +40,7 @@ class Reinterpretation(NamedTuple):
 def reinterpret(
     file: CheckedFile,
     source: Source,
+    format: str,
     options: ReadOptions,
     partition: int | None,
     progress: Progress,
@@ -48,7 +52,13 @@ def reinterpret(
     """
     if progress.digest in digests_of(file.blocks(), {progress.records}).values():
         return None
-    for reading in earlier_readings(source, options, progress.records):
+    readings: Iterable[EarlierReading]
+    if format == "csv":
+        readings = earlier_readings(source, options, progress.records)
+    else:
+        change = "the records that were imported before have a byte order mark or carriage returns"
+        readings = [EarlierReading(read_lines(source, replace(options, format="lines")), change)]
+    for reading in readings:
         last_line = _last_imported_line(reading.blocks, partition, progress)
         if last_line is not None:
             covered = sum(line <= last_line for line in file.numbers())

@@ -77,7 +77,9 @@ def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> 
     """Return the command that reads the rejects as this one has read the input."""
     # The bad rows of a Parquet file are stored as lines of JSON.
     format = "jsonl" if format == "parquet" else format
-    options = ["--input", format]
+    # `--input lines` would keep what an editor on Windows adds to the corrected file.
+    is_text = format == "lines" and request.reading.format is None
+    options = [] if is_text else ["--input", format]
     if request.partition is not None:
         options += ["--partition", str(request.partition)]
     # Of two values of an option, the later one counts.

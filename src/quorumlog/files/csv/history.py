@@ -43,6 +43,7 @@ def earlier_readings(
     layout = layout_of(source, options, say_nothing)
     if layout is None:
         return
+    options = layout.respelled(options)
     file = CsvFile(source, layout, options)
     survey = _survey_of(file)
     present = survey.types(options, say_nothing)

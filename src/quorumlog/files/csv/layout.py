@@ -94,6 +94,19 @@ class Layout:
     first_line: int
     skipped_lines: int
 
+    def respelled(self, options: ReadOptions) -> ReadOptions:
+        """Return ``options`` with their columns in the upper or lower case of the header."""
+        return replace(
+            options,
+            key_field=options.key_field and self._spelling_of(options.key_field),
+            time_field=options.time_field and self._spelling_of(options.time_field),
+            types={self._spelling_of(name): kind for name, kind in options.types.items()},
+        )
+
+    def _spelling_of(self, wanted: str) -> str:
+        alike = [name for name in self.names if name.casefold() == wanted.casefold()]
+        return alike[0] if len(alike) == 1 else wanted
+
 
 def lines_of(source: Source, encoding: str) -> Iterator[str]:
     """Begin a pass through the lines. Bytes that are not text spoil only the row that has them."""
@@ -136,7 +149,7 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
         layout = _layout_with_header(cells, row_lines, number, dialect, encoding)
         _check_header(layout, options, notify)
     try:
-        check_fields(layout.names, options, f"the header in line {number}")
+        check_fields(layout.names, layout.respelled(options), f"the header in line {number}")
     except InvalidArgument as error:
         widths = {dialect.width_without_quoting(each) for each in sample if each.strip()}
         # A title has fewer cells than the rows, or a spreadsheet has added empty ones to it.

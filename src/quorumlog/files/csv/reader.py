@@ -39,6 +39,7 @@ def read_csv(source: Source, options: ReadOptions, notify: Notify) -> Iterator[B
     layout = layout_of(source, options, notify)
     if layout is None:
         return
+    options = layout.respelled(options)
     file = CsvFile(source, layout, options)
     survey = FileSurvey(file)
     for _ in survey.read(notify):
