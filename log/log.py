@@ -14,6 +14,7 @@ from quorumlog.log.memory.tail_budget import BATCH_COST_BYTES, TailBudget
 from quorumlog.log.opening.recovery import RecoveryReport, recover
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.reader import Fetched
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.log.writing.deferral import Deferral
@@ -23,7 +24,6 @@ from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Clock, Disk
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset
 
 __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentInfo"]

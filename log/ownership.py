@@ -18,11 +18,11 @@ from typing import Final
 from quorumlog.errors import ForeignLog, LogLocked, OwnedByNode
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.log import Log
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk, Lock
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import NodeId, RaftGroupId
 
 HARD_STATE_NAME: Final = "hard-state"
@@ -99,7 +99,8 @@ def _names_in(disk: Disk, directory: str) -> list[str]:
     try:
         return disk.list_directory(directory)
     except OSError as error:
-        reraise_interruption(error)
+        if is_interruption(error):
+            raise
         return []
 
 
@@ -224,7 +225,6 @@ class ReplicaOwner:
         try:
             self._disk.make_directory(f"{self._path}/{self._name}")
         except OSError as error:
-            reraise_interruption(error)
             # Not at the top of the file, because embedded logs import this module too, and start
             # faster without `logging`.
             from quorumlog.runtime.logger import get_logger

@@ -22,11 +22,10 @@ from quorumlog.log.cleaning.record_ages import SteadyClock
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.log.pacer import Pacer, Stopped, StopSignal
-from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.segments.disk_errors import is_full, is_interruption, shortage_of
 from quorumlog.log.writing.compacted_file import remove_attempts
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
@@ -133,7 +132,8 @@ class Compactor:
                 return self._purge(order, retention or Retention())
             return self._run(before_segment, order, retention or Retention())
         except OSError as error:
-            reraise_interruption(error)
+            if is_interruption(error):
+                raise
             message = f"the compaction of {self._directory} failed"
             if is_full(error):
                 raise DiskFull(

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 
 from quorumlog.log.format.batch import BatchHeader
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.scan import Scan, sample_headers
 from quorumlog.log.segments.segment import Segment, first_mark, header_at_mark, mark_behind
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset
 
 

@@ -49,6 +49,7 @@ from quorumlog.log.ownership import is_member
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.view import STREAM_BYTES
 from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import first_indexes_of, index_path_of, segment_paths
 from quorumlog.log.segments.segment import Segment, header_at_mark
@@ -60,7 +61,6 @@ from quorumlog.log.segments.segment_files import (
 )
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Clock, Disk
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:

@@ -45,8 +45,8 @@ from quorumlog.log.key_index.store import (
     Entry,
     Removals,
 )
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
 FORMAT: Final = 1
@@ -200,7 +200,8 @@ class SqliteKeyStore:
         try:
             yield
         except (sqlite3.Error, OSError) as error:
-            reraise_interruption(error)
+            if isinstance(error, OSError) and is_interruption(error):
+                raise
             raise self._translated(error) from error
 
     def _translated(self, error: sqlite3.Error | OSError) -> DamagedIndex | StorageError:

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from quorumlog.errors import Corrupt
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.index_files import remove_time_index
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import (
@@ -41,7 +42,6 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import decode_seal, read_index
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index
 
 

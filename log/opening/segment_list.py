@@ -30,9 +30,9 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.log.lock_signature import was_open_in_release_0_1
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors, is_interruption
 from quorumlog.log.segments.paths import LIST_NAME
 from quorumlog.ports import Disk
-from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 __all__ = ["LIST_NAME", "MIN_LISTED", "Listed", "entries_of", "load_list", "save_list"]
 
@@ -111,7 +111,8 @@ def load_list(disk: Disk, directory: str) -> Listed:
         finally:
             file.close()
     except OSError as error:
-        reraise_interruption(error)
+        if is_interruption(error):
+            raise
         return Listed()
     durable_index = _checked(raw[: _HEAD.size], _HEAD.size)
     body = raw[_HEAD.size :]

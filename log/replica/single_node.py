@@ -11,11 +11,11 @@ from typing import Final
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.replica.stored import stored_headers
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import METADATA_GROUP, Index
 
 _ANY_INDEX: Final = (1 << 64) - 1

@@ -1,4 +1,4 @@
-"""Classifies errors of the disk for writers."""
+"""Classifies errors of the disk."""
 
 import errno
 
@@ -41,6 +41,16 @@ def is_interruption(error: OSError) -> bool:
     """Whether the error comes from a signal handler, as TimeoutError. Errors of the disk have an
     errno."""
     return error.errno is None
+
+
+class IgnoredOSErrors:
+    """As ``suppress(OSError)``, but it passes on the ``TimeoutError`` of a signal handler."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        return isinstance(error, OSError) and not is_interruption(error)
 
 
 class SyncFailed(Exception):

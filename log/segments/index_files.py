@@ -3,13 +3,13 @@
 from contextlib import suppress
 from typing import Final
 
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import index_path_of, times_path_of
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index, read_index
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import IgnoredOSErrors
 
 _REBUILD_CHUNK_BYTES: Final = 64 * 1024
 

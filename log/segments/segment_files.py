@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.errors import Corrupt, DiskFull, StorageError
 from quorumlog.log.format.batch import HEADER_SIZE, BatchHeader
 from quorumlog.log.segments.cipher import SegmentCipher
-from quorumlog.log.segments.disk_errors import lacks_descriptor, shortage_of
+from quorumlog.log.segments.disk_errors import (
+    IgnoredOSErrors,
+    is_interruption,
+    lacks_descriptor,
+    shortage_of,
+)
 from quorumlog.log.segments.index_files import build_index, load_index, seal_of, write_index
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.scan import header_at
@@ -21,7 +26,6 @@ from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import Entry, Seal, SparseIndex
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -361,7 +365,8 @@ class SegmentFiles:
 
 
 def unreadable(path: str, error: OSError) -> StorageError:
-    reraise_interruption(error)
+    if is_interruption(error):
+        raise error
     if lacks_descriptor(error):
         return DiskFull(f"{path} cannot be read: {shortage_of(error)}")
     return StorageError(f"{path} cannot be read ({error.strerror or error}): check the disk")

@@ -18,11 +18,16 @@ from quorumlog.log.memory.pending import (
     last_kept_by,
 )
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.segments.disk_errors import SyncFailed, is_full, is_interruption, shortage_of
+from quorumlog.log.segments.disk_errors import (
+    IgnoredOSErrors,
+    SyncFailed,
+    is_full,
+    is_interruption,
+    shortage_of,
+)
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.presence import Presence
 from quorumlog.log.writing.writer import SegmentWriter
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset, Term
 
 T = TypeVar("T")

@@ -15,12 +15,12 @@ from typing import Final
 
 from quorumlog.errors import IncompleteLog
 from quorumlog.log.memory.state import LogState
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Disk
 from quorumlog.runtime.cached_reads import WouldBlock, cached
-from quorumlog.signal_handlers import IgnoredOSErrors
 
 CHECK_INTERVAL_S: Final = 1.0
 SEALED_INTERVAL_S: Final = 30.0

@@ -10,11 +10,11 @@ from quorumlog.log.opening.segment_list import (
     save_list,
     split,
 )
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.writing.segment_maintenance import SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Disk
-from quorumlog.signal_handlers import reraise_interruption
 
 SEGMENTS_BETWEEN: Final = 64
 """The list is written again after this many new segments. After a crash, an open has to read the
@@ -94,7 +94,8 @@ class SegmentListUpdater:
             try:
                 added = split(entries_of(self._disk, paths, firsts))
             except OSError as error:
-                reraise_interruption(error)
+                if is_interruption(error):
+                    raise
                 # A segment is not written yet, or the disk has an error.
                 return False
             known = {**self._entries, **dict(zip(new, added, strict=True))}

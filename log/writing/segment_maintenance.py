@@ -12,6 +12,7 @@ from quorumlog.log.format.batch import HEADER_SIZE
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.opening.interrupted_operations import replace_segments
 from quorumlog.log.opening.segment_list import forget_list
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.index_files import remove_time_index
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import compacted_name, first_indexes_of, index_path_of
@@ -20,7 +21,6 @@ from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
 _FEW_SEGMENTS: Final = 32
@@ -257,7 +257,8 @@ class SegmentMaintenance:
                     self._remove(self._to_remove[0].path)
                     del self._to_remove[0]
             except OSError as error:
-                reraise_interruption(error)
+                if is_interruption(error):
+                    raise
                 raise StorageError(
                     f"{self._to_remove[0].path} cannot be removed ({error.strerror or error}): "
                     "check the disk"
@@ -323,7 +324,8 @@ class SegmentMaintenance:
                     horizon_ms=horizon_ms,
                 )
             except OSError as error:
-                reraise_interruption(error)
+                if is_interruption(error):
+                    raise
                 raise StorageError(
                     f"{info.path} cannot be written ({error.strerror or error}): check the disk"
                 ) from error
@@ -372,7 +374,8 @@ class SegmentMaintenance:
                 self._files.forget(new.path)
                 self._discard(path)
         except OSError as error:
-            reraise_interruption(error)
+            if is_interruption(error):
+                raise
             raise StorageError(
                 f"{path} cannot replace the segments that it was made from "
                 f"({error.strerror or error}): check the disk"

@@ -29,6 +29,7 @@ from quorumlog.log.opening.interrupted_operations import remake_segment
 from quorumlog.log.opening.recovery import Recovered
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import (
+    IgnoredOSErrors,
     SyncFailed,
     is_full,
     is_interruption,
@@ -49,7 +50,6 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
-from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Buffer, Index, Offset
 
 _MAX_STEP_BYTES: Final = 16 * 1024 * 1024

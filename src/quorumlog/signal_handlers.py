@@ -1,11 +1,18 @@
 """Recognizes the signal handlers of a program, which run in the middle of other code.
 
-A handler may raise any exception, as the timeouts of Celery and of ``signal.alarm`` do. Code that
-catches ``Exception`` or ``OSError`` must not take that for a bad value or a failed disk. And a
-handler must not wait for a lock of the call that it has interrupted.
+Released programs rely on two things for which Python has no interface:
 
-A handler is recognized by its arguments: Python passes it the frame that it has interrupted, and
-the number of the signal for which it is installed.
+- A handler may raise any exception, as the timeouts of Celery and of ``signal.alarm`` do. So may a
+  codec or a fold of the program. The first must reach the program unchanged, and the second becomes
+  a typed error. No ``except`` clause can tell them apart.
+- A handler may close an embedded log, but must not wait for a lock of the call that it interrupts.
+
+So this module reads frames. It recognizes a handler by its arguments: the frame that it has
+interrupted, and the number of the signal for which it is installed. One that it does not recognize
+counts as ordinary code: in a codec, its exception becomes the cause of the typed error.
+
+Use it only where nothing else tells. An error of the system has an ``errno``
+(``log/segments/disk_errors.py``), and no handler runs on a thread of the library.
 """
 
 import signal
@@ -28,19 +35,6 @@ def reraise_interruption(error: BaseException) -> None:
         if _is_handler(trace.tb_next.tb_frame, trace.tb_frame):
             raise error
         trace = trace.tb_next
-
-
-class IgnoredOSErrors:
-    """As ``suppress(OSError)``, but it passes on the ``TimeoutError`` of a signal handler."""
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        if not isinstance(error, OSError):
-            return False
-        reraise_interruption(error)
-        return True
 
 
 def has_interrupted(module_prefix: str) -> bool:

@@ -43,6 +43,20 @@ def test_the_same_exception_of_the_codec_itself_refuses_the_value():
         _append(lambda value: _plain(0, None))
 
 
+def test_the_exception_of_an_unrecognized_handler_is_the_cause_of_the_refusal():
+    def hiding(*arguments):
+        del arguments
+        raise TimeoutError
+
+    previous = signal.signal(signal.SIGUSR2, hiding)
+    try:
+        with pytest.raises(InvalidArgument) as refusal:
+            _append(lambda value: signal.raise_signal(signal.SIGUSR2))
+    finally:
+        signal.signal(signal.SIGUSR2, previous)
+    assert isinstance(refusal.value.__cause__, TimeoutError)
+
+
 def test_a_method_that_deletes_its_data_frame_is_no_handler():
     class Frames:
         def encode(self, frame):

@@ -8,8 +8,8 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.protocol.shared_directory import GROUPS_NAME
-from quorumlog.signal_handlers import IgnoredOSErrors
 
 _MIN_PAGE_BYTES: Final = 512
 """The size of a SQLite file is a multiple of this, which rules out locks, sockets and pipes."""

@@ -22,7 +22,6 @@ from typing import Final
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.calling_thread import Interruption
-from quorumlog.signal_handlers import IgnoredOSErrors
 
 _WAKE_S: Final = 0.5
 """The node is woken after each such time without a response. Time limits count these periods, so
@@ -189,5 +188,8 @@ class _Connection:
                 await asyncio.get_running_loop().sock_recv(self._socket, 1)
 
     def shut_down(self, how: int) -> None:
-        with IgnoredOSErrors():  # the node has gone
+        try:
             self._socket.shutdown(how)
+        except OSError as error:  # the node has gone
+            if error.errno is None:
+                raise  # the TimeoutError of a signal handler

@@ -9,10 +9,14 @@ from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, 
 from quorumlog.log.lock_signature import sign, signer_of, was_open_in_release_0_1
 from quorumlog.log.opening.segment_list import forget_list
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.segments.disk_errors import (
+    IgnoredOSErrors,
+    is_full,
+    is_interruption,
+    shortage_of,
+)
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.ports import Disk, Lock
-from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 IN_MEMORY: Final = "(in memory)"
 """The directory of a log in memory, for messages."""
@@ -49,7 +53,8 @@ def lock_directory(disk: Disk, directory: str, process_id: int) -> Lock:
             '`quorumlog.connect("file:NEW")`. `quorumlog import` copies this directory to NEW'
         ) from error
     except OSError as error:
-        reraise_interruption(error)
+        if is_interruption(error):
+            raise
         raise unusable(directory, error) from error
     with IgnoredOSErrors():
         _sign(disk, directory, process_id)
@@ -62,7 +67,8 @@ def typed_errors(directory: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        reraise_interruption(error)
+        if is_interruption(error):
+            raise
         raise unusable(directory, error) from error
 
 

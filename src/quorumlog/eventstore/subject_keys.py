@@ -17,9 +17,10 @@ from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import StorageError
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
-from quorumlog.signal_handlers import close_safely, reraise_interruption
+from quorumlog.signal_handlers import close_safely
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32
@@ -253,7 +254,8 @@ class SqliteSubjectKeys:
             try:
                 yield
             except (sqlite3.Error, OSError) as error:
-                reraise_interruption(error)
+                if isinstance(error, OSError) and is_interruption(error):
+                    raise
                 raise StorageError(
                     f"the subject keys in {self._path} cannot be used: {error}"
                 ) from error

@@ -146,8 +146,9 @@ class LoopThread:
     def _call_soon(self, function: Callable[..., object], *arguments: object) -> None:
         try:
             self.loop.call_soon_threadsafe(function, *arguments)
-        except RuntimeError as error:  # the loop has just been closed
-            reraise_interruption(error)
+        except RuntimeError:
+            if not self.loop.is_closed():
+                raise
 
     def end_later(self, last: Coroutine[Any, Any, None]) -> None:
         """As :meth:`end`, without waiting and without a limit for ``last``. The garbage collector

@@ -15,11 +15,11 @@ from typing import Final
 
 from quorumlog.client.known_store import inode_of, store_id_in, what_happened
 from quorumlog.errors import DirectoryChanged
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Disk
 from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
 from quorumlog.runtime import unpatched
-from quorumlog.signal_handlers import reraise_interruption
 
 _RUNS_FLAGS: Final = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)  # `memory:` imports this on Windows
 
@@ -75,7 +75,8 @@ class DirectoryWatch:
             descriptors.extend(map(os.open, [self._runs_path], [_RUNS_FLAGS]))
             return os.pread(descriptors[0], SLOT_BYTES, run.byte_position) == run.encode()
         except OSError as error:
-            reraise_interruption(error)
+            if is_interruption(error):
+                raise
             return False
         finally:
             if descriptors:

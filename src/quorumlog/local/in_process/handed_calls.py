@@ -16,7 +16,6 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.calling_thread import Interruption
 from quorumlog.runtime.log_relay import guard_handlers
-from quorumlog.signal_handlers import reraise_interruption
 
 _STEP_S: Final = 0.5
 """The thread waits in steps, because a signal that arrives just before a wait does not end it."""
@@ -95,10 +94,9 @@ class _HandedCall:
     def _call_soon(self, function: Callable[..., None], *arguments: object) -> None:
         try:
             self._loop.call_soon_threadsafe(function, *arguments)
-        except RuntimeError as error:
+        except RuntimeError:
             if not self._loop.is_closed():
                 raise  # such as RecursionError. Nothing would end the wait for this call.
-            reraise_interruption(error)
 
     # -- in the event loop ----------------------------------------------------------------------
 
