@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from bench.calls import measure_calls
 from bench.capacity import measure_capacity
 from bench.coordination import measure_coordination
 from bench.directory import measure_directory
@@ -65,7 +64,6 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "partitions": measure_partitions,
     "workers": _table_of(measure_workers),
     "log": _table_of(measure_embedded_log),
-    "calls": measure_calls,
 }
 """In the order of their importance."""
 

@@ -123,7 +123,7 @@ def test_the_page_has_a_place_for_each_published_part_and_no_other() -> None:
 def test_a_part_publishes_what_it_has_and_its_status_tells_of_failures(
     tmp_path, monkeypatch, has_failures
 ):
-    reports = {"tools": Report("some\n", has_failures=has_failures), "calls": Report("all\n")}
+    reports = {"tools": Report("some\n", has_failures=has_failures), "log": Report("all\n")}
     monkeypatch.setitem(parts.PARTS, "loads", lambda directory, scale: reports)
     monkeypatch.chdir(copy_pages(tmp_path))
     with pytest.raises(SystemExit) as ended:
