@@ -46,14 +46,9 @@ _WRITES: Final = (
     Work("single records of 100 B", "single", 1, 1, 100),
     Work("100 B, in batches of 100", "small", 2 * _PARTITIONS, 100, 100),
     Work("1 KiB, in batches of 16", "large", 2 * _PARTITIONS, 16, 1024),
+    Work("1 KiB, in batches of 1,000", "bulk", 2 * _PARTITIONS, 1000, 1024),
 )
 _READ: Final = Work("1 KiB, to one consumer", "large")
-
-
-class Run(NamedTuple):
-    records_per_s: float
-    cpu_s: float
-    """Of all nodes, for each record."""
 
 
 def measure_capacity(directory: Path, scale: Scale) -> Report:
@@ -64,7 +59,7 @@ def measure_capacity(directory: Path, scale: Scale) -> Report:
     secure = dict(zip(VARIABLES, (node.ca, node.cert, node.key), strict=True))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner, ExitStack() as stack:
 
-        def start(name: str, settings: dict[str, str], tls: Tls | None) -> Callable[[Work], Run]:
+        def start(name: str, settings: dict[str, str], tls: Tls | None) -> Callable[[Work], float]:
             cluster = LocalCluster(directory / name, NODES, settings)
             stack.enter_context(killed_at_the_end(cluster))
             client = AsyncClient(*cluster.servers, tls=tls)
@@ -85,19 +80,18 @@ def measure_capacity(directory: Path, scale: Scale) -> Report:
     return report_of(runs, scale)
 
 
-def report_of(runs: dict[Work, list[list[Run]]], scale: Scale) -> Report:
-    """``runs`` has those in clear text, and then those with TLS."""
-    costs_s = {work: median(run.cpu_s for run in clear) for work, (clear, _) in runs.items()}
+def report_of(runs: dict[Work, list[list[float]]], scale: Scale) -> Report:
+    """``runs`` has the CPU times in clear text, and then with TLS."""
+    costs_s = {work: median(clear) for work, (clear, _) in runs.items()}
     measured = [
         [
             work.title,
-            f"{three_digits(median(run.records_per_s for run in clear))}/s",
             f"{three_digits(1e6 * costs_s[work])} µs",
-            f"{median_ratio([run.cpu_s for run in tls], [run.cpu_s for run in clear]):.2f} x",
+            f"{median_ratio(tls, clear):.2f} x",
         ]
         for work, (clear, tls) in runs.items()
     ]
-    titles = ["records", "rate", "CPU time of the nodes for a record", "that time with TLS"]
+    titles = ["records", "CPU time of the nodes for a record", "that time with TLS"]
     writes = [work for work in runs if work.producers]
     calculated = [
         [
@@ -112,14 +106,15 @@ def report_of(runs: dict[Work, list[list[Run]]], scale: Scale) -> Report:
     )
 
 
-async def _run(client: AsyncClient, pids: list[int], seconds: float, work: Work) -> Run:
-    async def timed(call: Callable[[], Awaitable[int]]) -> Run:
+async def _run(client: AsyncClient, pids: list[int], seconds: float, work: Work) -> float:
+    """Return the CPU seconds of all nodes for a record."""
+
+    async def timed(call: Callable[[], Awaitable[int]]) -> float:
         before_s, began_s, records = cpu_s(pids), time.perf_counter(), 0
         # The kernel counts CPU time in steps, so a very short run must wait for the first one.
         while time.perf_counter() < began_s + seconds or cpu_s(pids) == before_s:
             records += await call()
-        took_s = time.perf_counter() - began_s
-        return Run(records / took_s, (cpu_s(pids) - before_s) / records)
+        return (cpu_s(pids) - before_s) / records
 
     if not work.producers:
         return await timed(partial(_read, client, work.topic))
@@ -139,10 +134,10 @@ async def _run(client: AsyncClient, pids: list[int], seconds: float, work: Work)
         return sum(await asyncio.gather(*map(send, range(len(producers)))))
 
     await write(seconds / 5)  # opens the streams, and wakes the partitions
-    run = await timed(partial(write, seconds))
+    cost_s = await timed(partial(write, seconds))
     for producer in producers:
         await producer.close()
-    return run
+    return cost_s
 
 
 async def _read(client: AsyncClient, topic: str) -> int:

@@ -21,6 +21,7 @@ from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.plain import measure_plain
 from bench.report import Report, publish, render
+from bench.scenarios import measure_large_cluster, measure_stalls
 from bench.soak import measure_soak
 from bench.stream_loads import measure_stream_loads
 from bench.tenants import measure_tenants
@@ -58,6 +59,8 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "loads": measure_loads,
     "mixed": measure_mixed,
     "capacity": measure_capacity,
+    "stalls": measure_stalls,
+    "scale": measure_large_cluster,
     "eventstore": measure_eventstore,
     "streams": measure_stream_loads,
     "coordination": _table_of(measure_coordination),

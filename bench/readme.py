@@ -1,6 +1,6 @@
-"""The README's table of figures, which quotes docs/benchmarks.md.
+"""The README's figures, which quote docs/benchmarks.md.
 
-Publishing a table that it quotes writes it again.
+Publishing a table that they quote writes them again.
 """
 
 import re
@@ -12,16 +12,12 @@ QUOTED_PARTS: Final = ("peers", "steady", "directory")
 
 _OURS: Final = "quorumlog"
 _WITHOUT_FSYNC: Final = "Kafka without fsync"
-_SYSTEMS: Final = (_OURS, "Kafka", _WITHOUT_FSYNC, "JetStream", "etcd", "SQLite")
+_SYSTEMS: Final = (_OURS, "Kafka", _WITHOUT_FSYNC, "JetStream")
 PEER_ROWS: Final = {
     "one record, p50": "Send one record and wait, p50",
-    "produce one by one": "Produce 100 B, a call for each record",
     "produce 1 KiB": "Produce 1 KiB in batches",
+    "consume 100 B": "Replay 100 B",
     "leader killed": "Failover after `kill -9`",
-    "leader silent": "Failover after the leader falls silent",
-    "consume one-record batches": "100 B that were sent one at a time",
-    "consume 100 B": "100 B that were sent in batches",
-    "consume 1 KiB": "1 KiB that were sent in batches",
 }
 
 
@@ -33,48 +29,51 @@ def summary(page: str) -> str:
     """
     peers, steady, directory = (part_of(page, part) for part in QUOTED_PARTS)
     bests = {row["best figure"]: row for row in first_table(peers)}
-    one_record, one_by_one, batches, killed, silent, *replays = (
+    one_record, *others = (
         (title, _peer_figures(bests.get(name, {}))) for name, title in PEER_ROWS.items()
     )
     light, spread = "2,000/s, 1 partition", "2,000/s, 100 partitions"
-    delivery = "to delivery, p50; p99"
-    purposes = {
-        "Produce and consume": [
-            one_record,
-            (f"To the consumer, p50 at {light}", _steady(steady, light, delivery)),
-            (f"To the consumer, p50 at {spread}", _steady(steady, spread, delivery)),
-            one_by_one,
-            batches,
-            killed,
-            silent,
-            ("Memory of three nodes", _steady(steady, light, "memory of nodes")),
-        ],
-        "Replay": replays,
-        "Embedded event store": [
-            ("Load and append, exclusive directory", _command(directory, "exclusive")),
-            ("The same, with streams in no cache", _command(directory, "in no cache")),
-            ("Load and append, shared directory", _command(directory, "1 process")),
-            ("Load and append, `open_event_store`", _command(directory, "open_event_store")),
-        ],
-    }
-    rows = []
-    for purpose, its_rows in purposes.items():
-        rows.append([f"**{purpose}**", *[""] * len(_SYSTEMS)])
-        rows += [[title, *_cells(figures)] for title, figures in its_rows if any(figures.values())]
+    figures = [
+        one_record,
+        (f"To the consumer, p50 at {spread}", _steady(steady, spread, "to delivery, p50; p99")),
+        *others,
+        (f"Memory of all nodes at {light}", _steady(steady, light, "memory of nodes")),
+        ("The same with 100 partitions", _steady(steady, spread, "memory of nodes")),
+    ]
+    rows = [[title, *_cells(each)] for title, each in figures if any(each.values())]
     machines = re.findall(r"([^;\n]+, \d+ CPUs)", "\n".join((peers, steady, directory)))
-    text = (
+    heading = (
         "Three nodes and the clients share one machine "
         f"({' or '.join(sorted({machine.strip() for machine in machines}))}). "
-        "Clients run in Python unless noted. The best figure with fsync is bold.\n\n"
-        f"{markdown_table(['', *_SYSTEMS], rows)}"
+        "Clients run in Python unless noted. The best figure with fsync is bold.\n"
     )
-    leads = [
-        f"*{name}* ({system})"
-        for name, row in bests.items()
-        for system in _SYSTEMS
-        if name not in PEER_ROWS and "**" in row.get(system, "") and "**" not in row.get(_OURS, "")
-    ]
-    return f"{text}\nA peer also leads in {', '.join(leads)}.\n" if leads else text
+    table = markdown_table(["", *_SYSTEMS], rows)
+    return "\n".join(filter(None, [heading, table, _other_leads(bests), _event_store(directory)]))
+
+
+def _other_leads(bests: dict[str, dict[str, str]]) -> str:
+    """Where a peer wins, and the README's table lacks its row or column."""
+    leads: dict[str, list[str]] = {}
+    for name, row in bests.items():
+        winners = [system for system, cell in row.items() if "**" in cell]
+        for system in winners:
+            if _OURS not in winners and not (name in PEER_ROWS and system in _SYSTEMS):
+                leads.setdefault(system, []).append(f"*{name}*")
+    clauses = [f"{system} leads in {', '.join(names)}" for system, names in leads.items()]
+    return f"In the full comparison, {'; '.join(clauses)}.\n" if clauses else ""
+
+
+def _event_store(directory: str) -> str:
+    """For a plain ``file:`` address, as in the README's example."""
+    for row in first_table(directory):
+        if row["what"].startswith("Load a stream") and row["configured"].startswith("1 process"):
+            ours = row["measured"].partition(";")[0]
+            sqlite = row["compared"].partition("SQLite (")[2].partition(";")[0]
+            return (
+                f"An event store in a `file:` directory loads a stream and appends to it at "
+                f"{ours}, and plain SQLite at {sqlite}.\n"
+            )
+    return ""
 
 
 def _peer_figures(row: dict[str, str]) -> dict[str, str]:
@@ -90,19 +89,6 @@ def _steady(steady: str, load: str, column: str) -> dict[str, str]:
         for row in first_table(steady)
         if row["load"] == load and column in row
     }
-
-
-def _command(directory: str, situation: str) -> dict[str, str]:
-    """The first such row."""
-    for row in first_table(directory):
-        if row["what"].startswith("Load a stream") and situation in row["configured"]:
-            peer, _, figures = row["compared"].partition("SQLite (")
-            library = " (`eventsourcing`)" if "`eventsourcing`" in peer else ""
-            return {
-                _OURS: row["measured"].partition(";")[0],
-                "SQLite": figures.partition(";")[0] + library,
-            }
-    return {}
 
 
 def _cells(figures: dict[str, str]) -> list[str]:

@@ -38,7 +38,7 @@ class Report:
     details: str = ""
     """Markdown for another page."""
     has_failures: bool = False
-    """Whether some figures could not be measured. The text says why."""
+    """Whether some figures could not be measured. The text says which, and the terminal why."""
 
 
 def heading(scale: Scale) -> str:

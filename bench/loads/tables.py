@@ -89,7 +89,7 @@ def _measured(results: Results, system: System, loads: Sequence[Load]) -> list[R
 
 
 def _origins(results: Results, loads: Sequence[Load]) -> str:
-    """What was measured when and where, and why a load has failed."""
+    """What was measured when and where, and what has failed. Only the terminal shows why."""
     titles = {load.name: load.title for load in loads}
     items = []
     for system in SYSTEMS:
@@ -105,8 +105,7 @@ def _origins(results: Results, loads: Sequence[Load]) -> str:
             subject = " ".join([system.title, *(f"({name})" for name in names)])
             items.append(f"{subject}: {origin}; {_period(alike)}.")
         items += [
-            f"{system.title} failed under *{titles[result.load]}*, {_period([result])}: "
-            f"`{result.problem}`"
+            f"{system.title} failed under *{titles[result.load]}*, {_period([result])}."
             for result in measured
             if result.problem
         ]

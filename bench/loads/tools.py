@@ -31,7 +31,7 @@ class ToolLoad:
 
     name: str = "tools"
     title: str = "1 KiB, the tools' defaults"
-    records: int = 125_000
+    records: int = 75_000
     """Of a run of the producer."""
     seconds: float = 3.0
     """A run of the consumer reads the topic again until this time is over."""

@@ -40,8 +40,13 @@ def measure_mixed(directory: Path, scale: Scale, systems: Sequence[System] = SYS
             try:
                 asyncio.run(_measure_system(system, Path(own, "nodes"), scale, disk, result))
             except Exception as error:  # each client has errors of its own
-                result.problems.append(f"to run: `{error_text(error)}`")
+                _note_failure(result, "to run", error)
     return report_of(results)
+
+
+def _note_failure(result: Result, problem: str, error: Exception) -> None:
+    say(f"{result.title} failed {problem}: {error_text(error)}")
+    result.problems.append(problem)
 
 
 async def _measure_system(
@@ -96,7 +101,7 @@ class _Measurer:
             try:
                 result.rows[row] = await self._measure(row, neighbours)
             except TrafficFailed as error:
-                result.problems.append(f"beside {row.title}: `{error_text(error)}`")
+                _note_failure(result, f"beside {row.title}", error)
             else:
                 say(" | ".join(cells_of(result, row)))
         # A node that was still warming up in the first quiet run would get too good ratios.

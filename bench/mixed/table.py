@@ -35,7 +35,7 @@ class Figures:
 
 @dataclass
 class Result:
-    """All rows of one system. ``problems`` say why some are missing."""
+    """All rows of one system. ``problems`` say which are missing."""
 
     title: str
     versions: str = ""
@@ -47,7 +47,7 @@ def report_of(results: Sequence[Result]) -> Report:
     rows = dict.fromkeys(row for result in results for row in result.rows)
     cells = [cells_of(result, row) for row in rows for result in results if row in result.rows]
     versions = [f"{result.title}: {result.versions}." for result in results if result.versions]
-    problems = [f"{each.title} failed {problem}" for each in results for problem in each.problems]
+    problems = [f"{each.title} failed {problem}." for each in results for problem in each.problems]
     heading = f"{machine()}. One run, on {datetime.datetime.now(datetime.UTC):%Y-%m-%d}."
     text = f"{heading}\n\n{markdown_table(_TITLES, cells)}\n{markdown_list(versions + problems)}"
     return Report(text, has_failures=bool(problems))

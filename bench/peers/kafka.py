@@ -296,6 +296,9 @@ class Kafka(Cluster):
 
         await repeat_until_done(attempt, self._kafka.KafkaException, limit_s=START_LIMIT_S)
         await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
+        # The metadata names a leader before it has opened its log. If it refuses a producer's first
+        # batch and accepts the next, the first is out of sequence until it expires (KAFKA-15591).
+        await repeat_until_done(partial(self._ends, topic, partitions), self._kafka.KafkaException)
 
     async def fill(self, topic: str, value: bytes, count: int, *, singly: bool) -> None:
         async def check_committed() -> None:
@@ -315,9 +318,7 @@ class Kafka(Cluster):
     async def stored(self, topic: str) -> int:
         # With fewer replicas, the figures would be those of less work.
         await self._check_in_sync(topic)
-        partition = self._kafka.TopicPartition(topic, 0)
-        latest = {partition: self._kafka.admin.OffsetSpec.latest()}
-        return int(self._admin.list_offsets(latest, request_timeout=10)[partition].result().offset)
+        return sum(await self._ends(topic, 1))
 
     async def leader(self, topic: str) -> Callable[[int], None]:
         await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
@@ -404,6 +405,13 @@ class Kafka(Cluster):
         for topic in topics:
             self.delete(topic)
         return is_steady(counts)
+
+    async def _ends(self, topic: str, partitions: int) -> list[int]:
+        """Ask the leaders of the first ``partitions`` for their end offsets."""
+        latest = self._kafka.admin.OffsetSpec.latest()
+        wanted = {self._kafka.TopicPartition(topic, number): latest for number in range(partitions)}
+        answers = self._admin.list_offsets(wanted, request_timeout=10)
+        return [answers[partition].result().offset for partition in wanted]
 
     async def _check_in_sync(self, topic: str) -> None:
         """An acknowledgement waits for the replicas that are in sync: all must be."""

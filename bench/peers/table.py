@@ -7,6 +7,7 @@ A *column* is one kind of figure, such as the rate of producing 1 KiB; the table
 A *variant* is a system with one durability and one client.
 """
 
+import re
 import statistics
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -54,7 +55,9 @@ def render(comparison: Comparison, systems: Sequence[System]) -> str:
         _best_table(comparison, systems),
     ]
     if comparison.problems:
-        parts.append(markdown_list([f"{problem}." for problem in comparison.problems]))
+        # The error itself is for whoever measures, and is on the terminal.
+        problems = [re.sub(" failed: .*", " failed", problem) for problem in comparison.problems]
+        parts.append(markdown_list([f"{problem}." for problem in problems]))
     return "\n".join(parts)
 
 

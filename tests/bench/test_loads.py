@@ -121,10 +121,10 @@ async def test_each_system_gets_the_same_records_and_is_read_for_the_whole_time(
     monkeypatch.setattr(tools, "settle", AsyncMock())
     fake, nodes = AsyncMock(), AsyncMock(directory=tmp_path)
     fake.produce.side_effect = [1, 30, 10, 20]
-    fake.consume.return_value = 400_000
+    fake.consume.return_value = 240_000
     figures = await tools.measure(tools.LOAD, nodes, KAFKA_DEFAULT, fake)
-    assert figures == ToolFigures(400_000, produced_per_s=20, consumed_per_s=400_000)
-    assert sum(call.args[-1] for call in fake.produce.await_args_list) == 400_000
+    assert figures == ToolFigures(240_000, produced_per_s=20, consumed_per_s=240_000)
+    assert sum(call.args[-1] for call in fake.produce.await_args_list) == 240_000
     assert fake.consume.await_count == 1 + 3 * 3
     assert nodes.create.await_args.kwargs == {"on_disk": False}
 
@@ -179,8 +179,7 @@ def test_the_page_says_what_was_measured_when(results):
     assert tables.reports(results)["steady"].text.splitlines()[-3:] == [
         "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01.",
         "- Kafka: 1.0, with client 2.0; a machine; 2026-01-01.",
-        "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01: "
-        "`TrafficFailed: a record was refused`",
+        "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01.",
     ]
     results.add(replace(results.get(NATIVE.name, steady.HIGH_RATE.name), version="1.1"))
     assert "- quorumlog (10,000/s, 100 partitions): 1.1, " in tables.reports(results)["steady"].text
@@ -192,8 +191,9 @@ def test_a_table_with_a_failed_load_says_so(results):
 
 
 def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, results, monkeypatch):
-    results.add(replace(results.get(KAFKA.name, steady.ONE_PARTITION.name), steady=carried(3, 20)))
-    results.add(Result(KAFKA_DEFAULT.name, steady.ONE_PARTITION.name, steady=carried(2, 20)))
+    for system, memory_mib in ((KAFKA, 200), (KAFKA_DEFAULT, 100)):
+        figures = replace(carried(3, 20), memory_mib=memory_mib)
+        results.add(Result(system.name, steady.ONE_PARTITION.name, steady=figures))
     failed = results.get(KAFKA.name, steady.HIGH_RATE.name)
     results.add(replace(failed, load=steady.MANY_PARTITIONS.name))
     overloaded = results.get(NATIVE.name, steady.HIGH_RATE.name)
@@ -202,7 +202,7 @@ def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, result
     monkeypatch.setattr(sys, "argv", ["loads", "--results", "loads.json"])
     command.main()
     quoted = section_of(tmp_path / "README.md", "summary")
-    assert "2,000/s, 1 partition | 4.00 ms | **3.00 ms** | 2.00 ms |" in quoted
+    assert "2,000/s, 1 partition | 300 MiB | **200 MiB** | 100 MiB |" in quoted
     assert "2,000/s, 100 partitions | not carried: 4,320/s | failed |  |" in quoted
     table = section_of(tmp_path / "docs/benchmarks.md", "tools")
     assert "| 1 KiB, the tools' defaults | Kafka | 9 | 200/s | 1,000/s |" in table

@@ -63,13 +63,14 @@ def test_each_latency_is_a_multiple_of_its_own_quiet_median():
     ]
 
 
-def test_each_missing_system_is_named(tmp_path):
+def test_each_missing_system_is_named(tmp_path, capsys):
     def missing():
         raise Missing("install it")
 
     report = measure_mixed(tmp_path, TINY, [replace(each, version=missing) for each in SYSTEMS])
     assert report.has_failures
-    assert report.text.count("failed to run: `Missing: install it`") == len(SYSTEMS)
+    assert report.text.count("failed to run.") == len(SYSTEMS)
+    assert capsys.readouterr().err.count("failed to run: Missing: install it") == len(SYSTEMS)
 
 
 @pytest.mark.cluster

@@ -22,7 +22,8 @@ from support.benchmark_pages import copy_pages, section_of
 @pytest.mark.parametrize(
     ("part", "rows"),
     [
-        ("capacity", 4),
+        ("capacity", 5),
+        ("scale", 10),
         ("eventstore", 4),
         ("streams", 5),
         ("coordination", 4),
@@ -37,12 +38,12 @@ def test_every_figure_is_measured(tmp_path, part, rows):
 
 
 def test_the_capacity_of_a_cluster_is_its_cores_divided_by_the_time_in_clear_text(tmp_path):
-    runs = [[capacity.Run(500, cpu_s=0.0013)], [capacity.Run(400, cpu_s=0.0026)]]
+    runs = [[0.0013], [0.0026]]
     report = capacity.report_of(
         {capacity.Work("write", "t", producers=1): runs, capacity.Work("read", "t"): runs}, QUICK
     )
     publish("capacity", report, copy_pages(tmp_path) / "docs/benchmarks.md")
-    assert "| write | 500/s | 1,300 µs | 2.00 x |" in report.text
+    assert "| write | 1,300 µs | 2.00 x |" in report.text
     calculated = first_table(section_of(tmp_path / "docs/operations/capacity.md", "capacity"))
     assert calculated[0] == {"nodes x workers": "3 x 1", "write": "2,300/s"}
 

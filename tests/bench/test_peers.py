@@ -243,10 +243,11 @@ def test_systems_that_are_missing_or_do_not_start_are_named_and_the_rest_is_meas
     }
     assert set(comparison.figures[Variant("c")]) >= RATES
     lines = table.render(comparison, systems).splitlines()
-    failure = "failed: ServerFailed: n1 ended with 1: no memory."
+    failure = "failed: ServerFailed: n1 ended with 1: no memory"
     assert "- a is missing here: there is no program a." in lines
-    assert f"- b, with fsync {failure}" in lines
-    assert f"- b, with fsync, leader killed, round 2 {failure}" in lines
+    for what in ("b, with fsync", "b, with fsync, leader killed, round 2"):
+        assert f"- {what} failed." in lines
+        assert f"{what} {failure}" in comparison.problems
 
 
 def test_without_a_figure_there_is_no_table(tmp_path):
@@ -360,7 +361,7 @@ def pages(tmp_path):
     ("page", "right", "wrong"),
     [
         ("README.md", "2.50 s", "8.00 s"),
-        ("README.md", "**200/s**", "20/s"),
+        ("README.md", "**1.20 ms**", "12.0 ms"),
         ("bench/peers/RESULTS.md", "40,000/s (", "60,000/s ("),
     ],
 )
@@ -378,7 +379,7 @@ def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comp
     comparison.figures[Variant("quorumlog")][steps.SINGLE_P99] = [200] * 3
     comparison.figures[Variant("Kafka")][steps.SINGLE_P99] = [100] * 3
     publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
-    assert "A peer also leads in *one record, p99* (Kafka).\n" in (pages / "README.md").read_text()
+    assert "Kafka leads in *one record, p99*, " in (pages / "README.md").read_text()
 
 
 def test_the_readme_has_etcd_where_it_leads(pages, comparison):
@@ -386,7 +387,7 @@ def test_the_readme_has_etcd_where_it_leads(pages, comparison):
     comparison.figures[Variant("etcd")] = {steps.OUTAGE: [0.3] * 3}
     publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
     check_readme(pages)
-    assert "| 0.40 s | 2.50 s | 9.00 s |  | **0.30 s** |" in (pages / "README.md").read_text()
+    assert "etcd leads in *leader killed*." in (pages / "README.md").read_text()
 
 
 def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
@@ -426,7 +427,7 @@ def test_the_cause_of_a_failed_download_is_the_first_error_of_maven():
     assert first_error("") == "no output"
 
 
-def test_the_readme_has_the_event_store_in_both_kinds_of_directory():
+def test_the_readme_compares_the_event_store_of_its_example_with_sqlite():
     page = """<!-- directory -->
 | what | configured | measured | compared |
 |---|---|---|---|
@@ -434,9 +435,4 @@ def test_the_readme_has_the_event_store_in_both_kinds_of_directory():
 | Load a stream | exclusive; in no cache | 1/s; CPU | 0.5 x `eventsourcing` on SQLite (2/s; CPU) |
 | Load a stream | 1 process; streams | 500/s; CPU | 0.25 x SQLite (2,000/s; CPU) |
 <!-- end of directory -->"""
-    assert readme.summary(page).splitlines()[-3:] == [
-        "| Load and append, exclusive directory | **900/s** |  |  |  |  | "
-        "800/s (`eventsourcing`) |",
-        "| The same, with streams in no cache | 1/s |  |  |  |  | **2/s (`eventsourcing`)** |",
-        "| Load and append, shared directory | 500/s |  |  |  |  | **2,000/s** |",
-    ]
+    assert readme.summary(page).endswith("at 500/s, and plain SQLite at 2,000/s.\n")
