@@ -102,6 +102,18 @@ def _free_frames(error: BaseException | None) -> None:
         error = error.__context__
 
 
+class _EndedLoop:
+    """The running loop for the finally blocks of a run that is over. It refuses every call."""
+
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> None:
+        # A caller that keeps the error also keeps the coroutine, which would warn in a later test.
+        coroutine.close()
+        raise RuntimeError("the simulation has ended")
+
+    def __getattr__(self, name: str) -> None:
+        raise RuntimeError("the simulation has ended")
+
+
 class SimLoop(asyncio.BaseEventLoop):
     """The event loop of a run, which ``end_s`` and ``max_turns`` limit.
 
@@ -312,6 +324,8 @@ class SimLoop(asyncio.BaseEventLoop):
         """
         self._disposing = True
         pending: list[Any] = [task for task in asyncio.all_tasks(self) if not task.done()]
+        outer = events._get_running_loop()
+        events._set_running_loop(_EndedLoop())
         for task in sorted(pending, key=lambda each: each.number):
             task._log_destroy_pending = False
             # A finally block may await, use objects that no longer work, or create a coroutine that
@@ -321,6 +335,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     task.get_coro().close()
                 except BaseException as error:
                     _free_frames(error)
+        events._set_running_loop(outer)
         self._ready.clear()
         self._timers.clear()
         SCHEDULERS.pop(self, None)

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import inspect
 import warnings
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
@@ -164,3 +165,23 @@ def test_a_resumed_process_continues(loop: SimLoop) -> None:
     loop.call_at(6.0, loop.resume, process)
     loop.run_until_complete(asyncio.sleep(10))
     assert times == [1.0, 6.0, 7.0]
+
+
+def test_a_task_that_is_started_after_the_end_does_not_warn_later() -> None:
+    loop, failures = SimLoop(), []
+    late = asyncio.sleep(0)
+
+    async def keep_failure() -> None:
+        try:
+            await asyncio.sleep(10)
+        finally:
+            try:
+                await asyncio.create_task(late)
+            except RuntimeError as error:
+                failures.append(error)
+
+    _task = loop.create_task(keep_failure())
+    loop.run_until_complete(asyncio.sleep(1))
+    loop.dispose()
+    assert failures
+    assert inspect.getcoroutinestate(late) == inspect.CORO_CLOSED
