@@ -101,12 +101,18 @@ class Tenant:
         values = [_value(len(self._flooded) + number) for number in range(count)]
         self._flooded += values
         began_s, elections = self._loop.time(), self._elections(_FLOODED)
+        # A node that lags in the metadata has no quota yet.
+        is_limited = all(
+            f"prefix:{_FLOODED}" in node.metadata.quotas.by_subject
+            for node in self._machines.members
+            if node.ready
+        )
         options = {"delivery_timeout_s": _TIMEOUT_S, "batch_bytes": 2 * _VALUE_BYTES}
         async with client.producer(_FLOODED, **options) as producer:
             await asyncio.gather(*[await producer.submit(value) for value in values])
         took_s = self._loop.time() - began_s
         # Each leader has a rate of its own. The burst and the last message pass at once.
-        if took_s < _FLOOD_S / 4 and self._elections(_FLOODED) == elections:
+        if is_limited and took_s < _FLOOD_S / 4 and self._elections(_FLOODED) == elections:
             raise Violation(f"a flood for {_FLOOD_S} s was accepted in {took_s:.1f} s")
         if (found := await _values_of(client, _FLOODED)) != self._flooded:
             raise Violation(f"a throttled producer has written {[it[:4] for it in found]}")
