@@ -169,5 +169,5 @@ def test_a_client_resumes_the_streams_that_a_proxy_cuts_off(
             wait_for("the line", lambda offset=offset: len(example.read()) > offset)
             store.wait_for(stream=f"line-0-{offset}", timeout_s=60)
             if offset == 25:
-                time.sleep(4)
+                time.sleep(4)  # twice the idle timeout, so that the proxy closes the streams
         assert example.read() == [f"0 {offset} line" for offset in range(30)]
