@@ -57,8 +57,8 @@ def field_name(key: object) -> str:
 
 def check_read_back(
     value: Any, data: bytes, decode: Callable[[bytes], Any], *, may_convert: bool = False
-) -> None:
-    """Raise Misfit unless ``decode(data)`` is the same as ``value``.
+) -> Any:
+    """Return ``decode(data)``. Raise Misfit unless that is the same as ``value``.
 
     Args:
         may_convert: the codec may be meant to work in one direction only, or to return another
@@ -69,14 +69,34 @@ def check_read_back(
     except Exception as error:
         reraise_interruption(error)
         if may_convert and isinstance(error, NotImplementedError):
-            return
+            return None
         raise Misfit(f"it could not be read back: {cause_of(error)}") from error
     if may_convert and not isinstance(value, type(read)):
-        return
+        return read
     if not _has_equal_fields(value, read):
         # Objects may refer to each other, with no difference on the way.
         with suppress(RecursionError):
             _compare(value, read, may_convert)
+    return read
+
+
+def unequal_sequence(written: Any, read: Any) -> str | None:
+    """Describe a tuple that is read as a list, or the reverse, in values that are the same."""
+    if _is_equal(written, read):
+        return None
+    parts: Iterable[tuple[object, Any, Any]] = ()
+    if isinstance(written, list | tuple) and isinstance(read, list | tuple):
+        if isinstance(written, list) != isinstance(read, list):
+            return f"the {type(written).__name__} is read back as a {type(read).__name__}"
+        parts = zip(range(len(read)), written, read, strict=False)
+    elif isinstance(written, Mapping) and isinstance(read, Mapping):
+        parts = ((key, each, read.get(key)) for key, each in written.items())
+    elif names := _names_of_fields(type(written)):
+        parts = ((name, _field(written, name), _field(read, name)) for name in names)
+    for key, written_part, read_part in parts:
+        if difference := unequal_sequence(written_part, read_part):
+            return f"{field_name(key)}: {difference}"
+    return None
 
 
 def _has_equal_fields(written: Any, read: Any) -> bool:

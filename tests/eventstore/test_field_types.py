@@ -408,6 +408,7 @@ def test_a_literal_returns_the_member_of_its_enum(codec):
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
 @pytest.mark.parametrize("value", [(1, 2), [1, 2]])
+@pytest.mark.filterwarnings("ignore:.*will not equal the appended one")
 def test_a_sequence_is_read_as_a_plain_list(value, codec):
     items = stored(Sequence[int], value, codec)
     assert (type(items), items) == (list, [1, 2])

@@ -2,9 +2,9 @@
 
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, NamedTuple, TypedDict
@@ -20,7 +20,6 @@ from hypothesis import strategies as st
 
 from quorumlog import Codec, ConfigError, InvalidArgument
 from quorumlog.eventstore import EventTypes, NewEvent
-from quorumlog.eventstore.class_codecs import EVENT_JSON, class_codec
 from support import event_classes as classes
 from support.event_classes import EQUAL, HARMLESS, MISREAD_BY_0_2, REFUSED, data, model
 
@@ -52,6 +51,7 @@ def test_an_event_is_read_back_equal(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", HARMLESS)
+@pytest.mark.filterwarnings("ignore:.*will not equal the appended one")
 def test_an_event_that_loses_nothing_is_accepted(name: str) -> None:
     event = HARMLESS[name]
     for codec in CODECS:
@@ -173,6 +173,7 @@ def test_a_class_whose_events_expire_is_refused_when_it_is_registered(annotation
 
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("value", [1, (1, 2)])
+@pytest.mark.filterwarnings("ignore:.*will not equal the appended one")
 def test_the_check_does_not_warn_of_deprecated_fields(value: Any) -> None:
     event = model(Any, value, pydantic.Field(deprecated="use another field"))
     assert types_for(event).encode(None, event).value
@@ -273,12 +274,22 @@ def test_aliases_that_collide_with_names_in_any_way_are_read_back(
     assert dict(stored(event)) == {"a": 1, "b": 2, "c": 3}
 
 
-def test_a_dataclass_without_code_of_its_own_is_not_decoded_at_the_append() -> None:
-    @dataclass(frozen=True, slots=True, kw_only=True)
-    class Line:
-        price: Decimal
-        at: datetime | None = None
-        tags: list[str] = field(default_factory=list)
+def test_a_value_that_equals_no_copy_of_itself_is_accepted() -> None:
+    (read,) = stored(data(set[float], {float("nan")}), "msgpack").x
+    assert read != read
 
-    assert not class_codec(type(data(dict[str, Line], {})), "json", EVENT_JSON).verify
-    assert class_codec(Line, "own", OWN).verify
+
+@pytest.mark.parametrize(
+    ("event", "difference"),
+    [
+        (data(Sequence[int], (1, 2)), "x: the tuple is read back as a list"),
+        (model(Sequence[int], (1, 2)), "x: the tuple is read back as a list"),
+        (data(dict[str, Sequence[int]], {"a": ()}), "x: a: the tuple is read back as a list"),
+        (data(tuple[int, ...], [1, 2]), "x: the list is read back as a tuple"),
+    ],
+)
+def test_the_first_append_warns_of_a_sequence_that_returns_unequal(event, difference) -> None:
+    types = types_for(event)
+    with pytest.warns(RuntimeWarning, match=difference) as caught:
+        assert types.encode(None, event) == types.encode(None, event)
+    assert len(caught) == 1

@@ -20,17 +20,17 @@ from quorumlog.errors import ConfigError
 PROTOBUF = "protobuf"
 """The name of the codec of all protobuf messages."""
 
-_scan_json: Final = JSONDecoder().scan_once  # type: ignore[attr-defined]  # what raw_decode calls
+_raw_decode: Final = JSONDecoder().raw_decode
 _to_text: Final = JSONEncoder(ensure_ascii=False, default=plain_number).encode
 """Unlike ``JSON.encode``, it passes on infinity and keys that are numbers, which pydantic reads."""
 
 
 def _from_json(data: bytes) -> Any:
-    """As ``JSON.decode``. Without white space around the value, it takes a third of the time."""
+    """As ``JSON.decode``. Without white space around the value, it takes half the time."""
     try:
         text = data.decode()
-        value, end = _scan_json(text, 0)
-    except (ValueError, StopIteration):
+        value, end = _raw_decode(text)
+    except ValueError:
         return JSON.decode(data)
     return value if end == len(text) else JSON.decode(data)
 
@@ -53,6 +53,7 @@ class ClassCodec(NamedTuple):
         decode: returns the instance for bytes that ``encode`` returned.
         from_plain: returns the instance for plain data, such as a dict.
         verify: whether ``encode`` may accept what ``decode`` does not return.
+        is_exact: whether instances with the same bytes are the same.
     """
 
     name: str
@@ -60,6 +61,7 @@ class ClassCodec(NamedTuple):
     decode: Callable[[bytes], Any]
     from_plain: Callable[[Any], Any]
     verify: bool = True
+    is_exact: bool = False
 
 
 def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
@@ -81,7 +83,8 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
             lambda data: codec.encode(to_plain(data)),
             lambda value: from_plain(codec.decode(value)),
             from_plain,
-            verify and not (is_exact and codec in (JSON, EVENT_JSON, MSGPACK)),
+            verify,
+            is_exact and codec in (JSON, EVENT_JSON, MSGPACK),
         )
     if hasattr(cls, "model_validate_json"):
         return _of_pydantic(cls, name, codec)._replace(verify=verify)

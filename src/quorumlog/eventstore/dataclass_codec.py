@@ -31,7 +31,7 @@ from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from types import FunctionType, MemberDescriptorType, NoneType, UnionType
+from types import NoneType, UnionType
 from typing import (
     Any,
     Final,
@@ -59,8 +59,8 @@ class Converter(NamedTuple):
 
     Attributes:
         plain_types: the types that ``to_plain`` returns. ``object`` stands for any.
-        is_exact: whatever ``to_plain`` accepts is read back the same from JSON and MessagePack, so
-            that an append need not try it.
+        is_exact: ``to_plain`` loses nothing of what it accepts. So two values with the same plain
+            data are the same, even if ``==`` denies it.
     """
 
     to_plain: Convert
@@ -138,30 +138,9 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
                 object.__setattr__(instance, name, convert(plain[name]))
         return instance
 
-    is_exact = _only_stores_fields(cls) and all(part.is_exact for _, part in parts)
+    is_exact = all(part.is_exact for _, part in parts)
     known[cls] = Converter(to_plain, from_plain, (dict,), is_exact)
     return known[cls]
-
-
-def _only_stores_fields(cls: type) -> bool:
-    """Whether an instance is made of its fields, without any code of the program.
-
-    Such code, like a ``__post_init__``, could change a value each time that it is read back.
-    """
-    names = [each.name for each in fields(cls) if each.init]
-    code = getattr(vars(cls).get("__init__"), "__code__", None)
-    if code is None or sorted(code.co_varnames[1:]) != sorted(names) or type(cls) is not type:
-        return False
-    hooks = ("__init__", "__post_init__", "__new__", "__setattr__", "__getattribute__", *names)
-    members = [vars(base).get(name) for base in cls.__mro__[:-1] for name in hooks]
-    return len(names) == len(fields(cls)) and not any(map(_is_code_of_program, members))
-
-
-def _is_code_of_program(member: object) -> bool:
-    if isinstance(member, FunctionType):
-        # The module dataclasses compiles its methods from a string, inside of this function.
-        return not member.__code__.co_qualname.startswith("__create_fn__.")
-    return hasattr(member, "__get__") and not isinstance(member, MemberDescriptorType)
 
 
 def _same(value: Any) -> Any:

@@ -22,7 +22,8 @@ from quorumlog.errors import (
 from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import CODEC, SCHEMA, STREAM_DELETED, TYPE, NewEvent
-from quorumlog.read_back import Misfit, cause_of, check_read_back
+from quorumlog.program_warnings import warn_of_loss
+from quorumlog.read_back import Misfit, cause_of, check_read_back, unequal_sequence
 from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import builtin
@@ -59,12 +60,28 @@ class _EventType:
         self.subject = subject
         self._plain_codec = codec
         self._codec: ClassCodec | None = None
+        self._has_warned = False
 
     @property
     def codec(self) -> ClassCodec:
         if self._codec is None:
             self._codec = class_codec(self.cls, *self._plain_codec)
         return self._codec
+
+    def encode(self, data: Any) -> bytes:
+        value, read = _encoded(self.name, self.codec, data)
+        if self.cls is dict or self._has_warned:
+            return value
+        with suppress(RecursionError):  # objects may refer to each other
+            if difference := unequal_sequence(data, read):
+                self._has_warned = True
+                warn_of_loss(
+                    f"an event of type {self.name!r} will not equal the appended one: "
+                    f"{difference}. Declare tuple[X, ...] for a tuple, and list or Sequence "
+                    "for a list",
+                    may_raise=False,
+                )
+        return value
 
     def subject_of(self, data: Any) -> str | None:
         if self.subject is None:
@@ -234,9 +251,8 @@ class EventTypes(KeepsFormerNames):
             known = self._of_class(type(data))
         elif not self._by_name:
             encoded_name("the type of an event", name, MAX_TYPE_BYTES)
-            return EncodedData(
-                name, self._default_codec, 1, _encoded(name, self._plain_codec, data)
-            )
+            value, _ = _encoded(name, self._plain_codec, data)
+            return EncodedData(name, self._default_codec, 1, value)
         else:
             found = self._by_name.get(name)
             if found is None:
@@ -247,10 +263,9 @@ class EventTypes(KeepsFormerNames):
                     f"an event of type {name!r} must have a {known.cls.__name__}, not a "
                     f"{type(data).__name__}"
                 )
-        codec_of_class = known.codec
-        value = _encoded(known.name, codec_of_class, data)
+        value = known.encode(data)
         return EncodedData(
-            known.name, codec_of_class.name, known.version, value, subject or known.subject_of(data)
+            known.name, known.codec.name, known.version, value, subject or known.subject_of(data)
         )
 
     def _decode(self, stored: EncodedData) -> Any:
@@ -345,7 +360,8 @@ def _remedy_for(cls: type) -> str:
     return "register it with EventTypes.event, or pass NewEvent(data, type)"
 
 
-def _encoded(name: str, codec: ClassCodec, data: Any) -> bytes:
+def _encoded(name: str, codec: ClassCodec, data: Any) -> tuple[bytes, Any]:
+    """Return the bytes of ``data``, and what a reader gets from them."""
     try:
         value = codec.encode(data)
     except Exception as error:
@@ -353,15 +369,21 @@ def _encoded(name: str, codec: ClassCodec, data: Any) -> bytes:
         raise InvalidArgument(
             f"the data of an event of type {name!r} cannot be encoded: {cause_of(error)}"
         ) from error
-    if codec.verify:
-        try:
-            check_read_back(data, value, codec.decode)
-        except Misfit as error:
-            raise InvalidArgument(
-                f"the data of an event of type {name!r} cannot be stored as it is: {error}. "
-                "Change the value, or the type, serializer or validator of its field"
-            ) from error
-    return value
+    if not codec.verify:
+        return value, data
+    try:
+        return value, check_read_back(data, value, codec.decode)
+    except Misfit as error:
+        # Without a cause, the bytes were decoded. A set with a NaN equals no copy of itself.
+        if codec.is_exact and error.__cause__ is None:
+            read = codec.decode(value)
+            with suppress(Misfit):
+                if codec.encode(read) == value:
+                    return value, read
+        raise InvalidArgument(
+            f"the data of an event of type {name!r} cannot be stored as it is: {error}. "
+            "Change the value, or the type, serializer or validator of its field"
+        ) from error
 
 
 def _decoded(name: str, decode: Callable[[Any], Any], value: Any) -> Any:
