@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog.partition.values import Fetch
-from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.types import MAX_PACKED_BYTES, Buffer
 
@@ -82,8 +81,6 @@ def encode_response(
 ) -> bytes:
     """Encode the fields of a :class:`FetchMessage`. Like protobuf, it omits those that are 0."""
     size_bytes = len(batches)
-    if size_bytes > MAX_PACKED_BYTES:
-        keep_freed_memory()
     encoded_next = varint(next_offset)
     encoded_end = encoded_next if high_watermark == next_offset else varint(high_watermark)
     fields = (

@@ -50,7 +50,6 @@ from quorumlog.partition.uploaded import stable_offset_of
 from quorumlog.partition.watchers import Watcher, Watchers
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.scheduler import CLIENT, Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.runtime.varints import Encodings, varint
@@ -455,8 +454,6 @@ class TailReadings:
             loop.call_at(began_s + duration_s, lambda: self._pauses.pop(source).set())
 
         if source not in self._pauses:
-            # Otherwise the allocator returns the memory of each series of messages to the system.
-            keep_freed_memory()
             self._pauses[source] = asyncio.Event()
             began_s = loop.time()
             # The tasks of the calls run first. Those that are still sending then are the slow ones.

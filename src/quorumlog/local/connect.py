@@ -7,11 +7,8 @@ A short program spends most of its time on imports. So this module imports only 
 needs, and does so inside its functions.
 """
 
-import gc
 import os
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -123,8 +120,8 @@ def one_address(*addresses: PathArgument | None) -> Address:
 def place_at(address: Address) -> "list[str] | Connector":
     """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
-        with _without_collections():
-            from quorumlog.local.in_process.memory import memory_connector
+        from quorumlog.local.in_process.memory import memory_connector
+
         return _with_backup(memory_connector(address.name))
     if isinstance(address, DirectoryAddress) and os.path.exists(f"{address.path}/{SETTINGS_NAME}"):
         from quorumlog.local.ignored_settings import warn_of_ignored_settings
@@ -135,8 +132,8 @@ def place_at(address: Address) -> "list[str] | Connector":
 
         warn_unless_encrypted(address.path)
     if isinstance(address, DirectoryAddress) and address.exclusive:
-        with _without_collections():
-            from quorumlog.local.in_process.exclusive import exclusive_connector
+        from quorumlog.local.in_process.exclusive import exclusive_connector
+
         return _with_backup(exclusive_connector(address), address.path)
     if isinstance(address, DirectoryAddress):
         require_posix("a directory after file:")
@@ -144,7 +141,7 @@ def place_at(address: Address) -> "list[str] | Connector":
 
         # Another process imports the node, while this one imports the client. It opens no data
         # before the client's first call, and ends by itself if no call follows soon.
-        with early_start(address), _without_collections():
+        with early_start(address):
             import_module("quorumlog.client.client")
             from quorumlog.client.directory.connector import directory_connector
         return directory_connector(address, partial(_back_up, [address.path]))
@@ -165,23 +162,3 @@ async def _back_up(
     from quorumlog.backups.cluster.to_directory import back_up_to_directory
 
     await back_up_to_directory(client, path, keys, sources)
-
-
-@contextmanager
-def _without_collections() -> Iterator[None]:
-    """Keep the garbage collector from what the block imports. Modules leave little garbage, and
-    would start hundreds of collections."""
-    was_enabled = gc.isenabled()
-    modules = len(sys.modules)
-    gc.disable()
-    try:
-        yield
-        # The next two collections would visit all new objects, only to move them to the oldest
-        # generation. These calls do that at once. But they would also release what the program has
-        # frozen, and at each `connect` they would hide its garbage from the young collections.
-        if was_enabled and len(sys.modules) > modules and not gc.get_freeze_count():
-            gc.freeze()
-            gc.unfreeze()
-    finally:
-        if was_enabled:
-            gc.enable()

@@ -62,6 +62,7 @@ from quorumlog.protocol.surroundings import (
     stamp_of_files,
 )
 from quorumlog.runtime.collector import tune_garbage_collector
+from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.logger import set_level
 from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import (
@@ -99,6 +100,7 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
     logging.basicConfig(format="%(asctime)s %(process)d %(levelname)s %(message)s")
     set_level(config.log_level or "warning")
     shorten_switch_interval()
+    keep_freed_memory()
     tune_garbage_collector()
     gc.enable()
     disk = SystemDisk()

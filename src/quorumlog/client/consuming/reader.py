@@ -49,7 +49,6 @@ from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.cursor import Position
-from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tracing import hooks
@@ -499,8 +498,6 @@ class PartitionReader(Generic[V]):
             return False
         if options.read_filter is not None:
             data = filtered_response(data, response.is_filtered, options.read_filter)
-        if len(data) > MAX_PACKED_BYTES:
-            keep_freed_memory()
         overhead_bytes = 0
         try:
             for page in pages_of(data, self._fetched_offset, options.end):
