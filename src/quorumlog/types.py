@@ -230,8 +230,8 @@ class RecordData(Generic[V_co]):
         _set_headers(self, headers)
         _set_timestamp(self, None if timestamp is None else event_time_in_ms(timestamp))
 
-    # That of Generic does not support `RecordData[Order](...)`, because instances are frozen and
-    # have slots.
+    # Before Python 3.11.9 and 3.12.3, `RecordData[Order](...)` fails with the alias that Generic
+    # makes: it assigns `__orig_class__`, for which a frozen class with slots raises TypeError.
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
     def __reduce__(self) -> tuple[Any, ...]:

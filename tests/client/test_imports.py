@@ -30,6 +30,7 @@ def test_a_client_imports_little():
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=60)
     imported, used = (set(line.split()) for line in output.splitlines())
     assert count_own_modules(imported) <= 83
+    assert not imported & {"quorumlog.client.admin.models", "quorumlog.log.format.records", "uuid"}
     assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
 
 

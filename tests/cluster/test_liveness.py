@@ -9,7 +9,7 @@ import pytest
 
 from examples.local_cluster import LocalCluster, free_address
 from quorumlog import Client
-from quorumlog.client.models import NodeInfo
+from quorumlog.client.admin.models import NodeInfo
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from support.command_line import succeed, succeed_json

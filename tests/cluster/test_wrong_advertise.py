@@ -8,7 +8,7 @@ import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
 from quorumlog import Client
-from quorumlog.client.models import NodeInfo
+from quorumlog.client.admin.models import NodeInfo
 from support.waiting import wait_for
 
 pytestmark = pytest.mark.timeout(300)

@@ -17,7 +17,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
 from quorumlog.client.arguments import checks_arguments, start_message
-from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
@@ -58,6 +57,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.client.admin.permissions import Permissions
+    from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
     from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
     from quorumlog.client.consuming.record_source import Wakeup
@@ -902,7 +902,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> list[ConsumedBatch]:
+    ) -> "list[ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

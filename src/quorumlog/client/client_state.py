@@ -2,7 +2,6 @@
 each partition stores."""
 
 import asyncio
-import uuid
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -22,6 +21,8 @@ class Committer:
     checkpoint between two of its own commits."""
 
     def __init__(self) -> None:
+        import uuid  # slow to import, and only consumers need it
+
         # Not from the client's generator: two clients may have the same seed.
         self.id = uuid.uuid4().int >> 64
         self.predecessors: dict[int, int] = {}

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from types import GenericAlias
 from typing import TYPE_CHECKING, Generic, NamedTuple
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ class Entry(Generic[V]):
     expires_in_s: float | None = None
     fencing_token: int | None = None
 
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
+
 
 class Listing(list[Entry[V]]):
     """Entries, sorted by key. To follow them, watch from ``revision + 1``."""
@@ -61,6 +64,8 @@ class Change(Generic[V]):
     timestamp_ms: int
     is_deleted: bool = False
     is_expired: bool = False
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
 
 class Committed(NamedTuple):

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
@@ -239,6 +240,8 @@ class LoadedStream(Generic[D_co]):
     name: str
     events: Sequence[Event[D_co]]
     _newest: VersionedRecord | None = field(default=None, kw_only=True, repr=False, compare=False)
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
     @property
     def version(self) -> int | KeyState:

@@ -12,9 +12,9 @@ A *leader epoch* is a Raft term, or a part of one, and each caller has its own. 
 attempts are then *fenced*: the leader refuses them if they still arrive.
 """
 
-import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from random import SystemRandom
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
@@ -161,7 +161,7 @@ class KnownEpochs:
     """
 
     def __init__(self) -> None:
-        self._caller = secrets.randbits(64)
+        self._caller = SystemRandom().getrandbits(64)
         self._epochs: dict[tuple[int, int], _Epoch] = {}
 
     async def attempt(

@@ -15,8 +15,8 @@ from quorumlog.cli.output import byte_size, plural, print_json, print_line, prin
 from quorumlog.client.admin.member_views import workers_of
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.models import BalanceInfo, ClusterInfo
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.models import BalanceInfo, ClusterInfo
 
 
 @click.command()

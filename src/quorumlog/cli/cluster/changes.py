@@ -30,8 +30,9 @@ from quorumlog.errors import (
 from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.models import ClusterInfo
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.models import ClusterInfo, PartitionInfo, TopicInfo
+    from quorumlog.client.models import PartitionInfo, TopicInfo
 
 _CHECK_INTERVAL_S: Final = 0.5
 _NAMESAKE_POLLS: Final = 6

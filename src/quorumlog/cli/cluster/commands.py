@@ -37,14 +37,14 @@ from quorumlog.client.admin.member_views import difference, explanation, workers
 from quorumlog.client.reports.documents import members_document
 
 if TYPE_CHECKING:
-    from quorumlog.client.client import AsyncClient
-    from quorumlog.client.models import (
+    from quorumlog.client.admin.models import (
         ClusterInfo,
         ClusterSettings,
         NodeInfo,
         ReplacementInfo,
         StopInfo,
     )
+    from quorumlog.client.client import AsyncClient
 
 MAX_NAMED: Final = 5
 """Maximum number of partitions that a command lists. It also prints the number of the others."""

@@ -34,10 +34,10 @@ import h11
 
 from quorumlog.cli.connect import CliContext, chosen_access, destination, new_client
 from quorumlog.cli.debug.redaction import REDACTED, Redaction
+from quorumlog.client.admin.models import NodeInfo
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.admin import groups_among
 from quorumlog.client.groups.shared import list_shared
-from quorumlog.client.models import NodeInfo
 from quorumlog.client.reports.documents import group_document
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from quorumlog.client.models import ClusterInfo, GossipMemberInfo, NodeInfo
+    from quorumlog.client.admin.models import ClusterInfo, GossipMemberInfo, NodeInfo
 
 _ABSENT = ("failed", "left")
 _RUNNING = ("alive", "suspect")

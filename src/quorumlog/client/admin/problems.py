@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorumlog.client.admin.member_views import workers_of
-from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
+from quorumlog.client.admin.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
 from quorumlog.quoting import command_line

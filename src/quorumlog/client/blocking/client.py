@@ -19,7 +19,6 @@ from weakref import WeakSet
 from quorumlog.client.admin.cluster import Config
 from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
@@ -35,15 +34,7 @@ from quorumlog.client.defaults import (
     LAST_DELIVERY_S,
 )
 from quorumlog.client.metrics import ClientMetrics
-from quorumlog.client.models import (
-    BalanceInfo,
-    ClusterInfo,
-    ClusterSettings,
-    OffsetRange,
-    RecordMetadata,
-    StopInfo,
-    TopicInfo,
-)
+from quorumlog.client.models import OffsetRange, RecordMetadata, TopicInfo
 from quorumlog.client.parts import part
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
@@ -66,6 +57,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
     from quorumlog.client.admin.permissions import SyncPermissions
     from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
     from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
@@ -73,6 +65,7 @@ if TYPE_CHECKING:
     from quorumlog.client.blocking.queue import SyncQueue
     from quorumlog.client.blocking.topic_log import TopicLog, TopicSnapshots
     from quorumlog.client.blocking.topic_store import TopicEventStore
+    from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.groups.admin import Kind, SyncGroup
     from quorumlog.client.groups.consumer import Callback
     from quorumlog.client.producing.deduplication import AppendedOnce
@@ -511,7 +504,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.list_topics(usage=usage, deleted=deleted))
 
-    def cluster_status(self) -> ClusterInfo:
+    def cluster_status(self) -> "ClusterInfo":
         """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
@@ -519,7 +512,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.cluster_status())
 
-    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> StopInfo:
+    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "StopInfo":
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.
 
         That is the case when each of its partitions, and the cluster's metadata, has a majority of
@@ -538,7 +531,7 @@ class Client(Coordinator):
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
         )
 
-    def plan_balance(self) -> BalanceInfo:
+    def plan_balance(self) -> "BalanceInfo":
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
@@ -604,7 +597,7 @@ class Client(Coordinator):
         balance: bool | None = None,
         keep_deleted_s: int | None = None,
         expire_groups_after_s: int | None = None,
-    ) -> ClusterSettings:
+    ) -> "ClusterSettings":
         """Change the settings of the cluster that are given. Returns all settings.
 
         Args:
@@ -1182,7 +1175,7 @@ class Client(Coordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> list[ConsumedBatch]:
+    ) -> "list[ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
 from quorumlog.client.models import ConsumedRecord
@@ -51,6 +52,8 @@ class ConsumedBatch(_Watchable, Generic[V]):
     batch: Batch
     end: int | None = None
     codec: Codec[V] | None = None
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
     @property
     def next_offset(self) -> int:

@@ -10,8 +10,9 @@ from quorumlog.client.admin.member_views import difference, explanation, kind
 from quorumlog.types import given_time_ms
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.models import ClusterInfo
     from quorumlog.client.groups.models import DeadLetter, GroupInfo, Reset
-    from quorumlog.client.models import ClusterInfo, ConsumedRecord
+    from quorumlog.client.models import ConsumedRecord
     from quorumlog.coordination.models import Change, Entry
 
 Document = dict[str, Any]

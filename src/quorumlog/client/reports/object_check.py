@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.admin.member_views import workers_of
-from quorumlog.client.models import cluster_info
+from quorumlog.client.admin.models import cluster_info
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import NodeTooOld, QuorumlogError

@@ -27,6 +27,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
+from types import GenericAlias
 from typing import Any, Final, Generic
 from uuid import UUID
 
@@ -87,6 +88,8 @@ class Aggregate(Generic[S]):
     state: S
     version: int | KeyState
     appended: AppendedEvents | None = None
+
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorumlog.client.models import BalanceInfo, ClusterInfo, GossipMemberInfo, NodeInfo
+from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, GossipMemberInfo, NodeInfo
 from quorumlog.client.reports.documents import members_document
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.json_input import documents
