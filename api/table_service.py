@@ -62,6 +62,7 @@ from quorumlog.protocol.names import (
     group_of_table,
     topic_of_table,
 )
+from quorumlog.protocol.releases import EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
@@ -293,7 +294,7 @@ class TableService:
         # A node that does not know the topic yet may not know the level either.
         is_too_low = not metadata.has_level(LEVEL_0_3) and metadata.has_topic(part.topic)
         if is_too_low and any(record.HasField("event_time_ms") for record in part.records):
-            raise too_low(metadata.level, "an event time in a transaction", LEVEL_0_3)
+            raise too_low(metadata.level, EVENT_TIME_IN_TRANSACTION, LEVEL_0_3)
 
     async def Receive(self, request: pb.ReceiveRequest, caller: Caller) -> pb.ReceiveResponse:
         return await self._serve(

@@ -151,7 +151,7 @@ def test_a_text_that_a_shell_cannot_pass_on_does_not_become_another_name(shell, 
 )
 def test_the_advice_in_python_has_a_name_with_a_dash(template, call):
     error = InvalidArgument(f"`{command_line(template, '-a')}`")
-    advise_in_python(error)
+    advise_in_python(error, "-a")
     assert str(error) == f"`client.{call}`"
 
 

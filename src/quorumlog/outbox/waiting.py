@@ -15,7 +15,6 @@ that table, whose leader delivers them to their partitions after the commit.
 """
 
 import asyncio
-import re
 from collections.abc import Collection, Set
 from typing import Final
 
@@ -32,6 +31,7 @@ from quorumlog.errors import (
 from quorumlog.outbox.by_id import chunks
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.protocol.releases import EVENT_TIME_IN_CALL, EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks
@@ -47,8 +47,6 @@ CHECK_S: Final = 5.0
 _MAX_TOPICS: Final = 10_000
 _CONCURRENT_CHECKS: Final = 50
 _DELIVERY_PAUSE_S: Final = 0.1
-_NEEDS_LEVEL: Final = re.compile(r"[\w `]+ needs feature level ")
-"""It matches no quoted text, such as an invalid name of a topic."""
 
 Partition = tuple[str, int]
 
@@ -217,9 +215,8 @@ class Waiting:
 
 
 def needs_level(error: str) -> bool:
-    """Whether the text of an error asks for a higher feature level. The class does not show that:
-    the client raises NodeTooOld, but a node that has not applied the raise yet InvalidArgument."""
-    return _NEEDS_LEVEL.match(error) is not None
+    """Whether ``error`` refuses event times because of the feature level."""
+    return error.startswith((EVENT_TIME_IN_CALL, EVENT_TIME_IN_TRANSACTION))
 
 
 def delay_of(partition: Partition) -> str:

@@ -1,9 +1,16 @@
 """The numbers of releases, which are also those of feature levels."""
 
 import re
+from typing import Final
 
 Level = tuple[int, int]
 """Major and minor number."""
+
+# The refusals of event times below feature level 0.3 begin with these words, which are part of the
+# protocol: a node's reason is only INVALID_ARGUMENT, and released clients would not recognize a new
+# one as that class.
+EVENT_TIME_IN_CALL: Final = "`timestamp` needs feature level 0.3 in this call"
+EVENT_TIME_IN_TRANSACTION: Final = "an event time in a transaction"
 
 
 def release_of(version: str) -> Level:

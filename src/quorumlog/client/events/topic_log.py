@@ -291,7 +291,7 @@ class AsyncTopicLog:
                 f"topic {self._topic} cannot hold an event store: it must have one partition and "
                 f"a key index (`{command}`)"
             )
-            raise self._client._nodes.advised(refusal)
+            raise self._client._nodes.advised(refusal, self._topic)
         return topic.id
 
     async def _uses_one_partition(self, topic: TopicInfo) -> bool:

@@ -42,6 +42,7 @@ from quorumlog.errors import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from quorumlog.protocol.names import SHARED_GROUPS
+from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop, loop_time_s
@@ -317,8 +318,8 @@ class LeaderCalls:
             await self.identify(topic, timeout_s)
         if not self._routes.keeps_event_times:
             raise NodeTooOld(
-                "`timestamp` needs feature level 0.3 in this call: upgrade every node to release "
-                "0.3 or later, then run `quorumlog cluster raise-level`"
+                f"{EVENT_TIME_IN_CALL}: upgrade every node to release 0.3 or later, then run "
+                "`quorumlog cluster raise-level`"
             )
 
     async def identify(self, topic: str, timeout_s: float) -> TopicLayout:

@@ -247,7 +247,7 @@ class Nodes:
             call = self._streams[address].call if method in self._kept_methods else connection.unary
             response = await call(method, request, response_type, timeout_s)
         except QuorumlogError as error:
-            self.advised(error)
+            self.advised(error, getattr(request, "topic", ""))
             if isinstance(error, Unavailable) and error.is_tls_failure:
                 self._tls_cause = str(error)
             if self.metrics is not None:
@@ -351,12 +351,13 @@ class Nodes:
         ever responded."""
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
-    def advised(self, error: Error) -> Error:
-        """Return ``error`` with a remedy that fits the user of this client."""
+    def advised(self, error: Error, topic: str = "") -> Error:
+        """Return ``error`` with a remedy that fits the user of this client. ``topic`` is the topic
+        of the request, if it has one."""
         if self.advises_in_python:
             from quorumlog.client.routing.advice import advise_in_python
 
-            advise_in_python(error)
+            advise_in_python(error, topic)
         return error
 
     def worded(self, error: Error) -> Error:
