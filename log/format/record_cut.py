@@ -6,14 +6,15 @@ The usual record has these fields in this order, and each may be missing:
     0A size | 0A size key | 12 size value | 48 time
     record  | key         | value         | event time
 
-A size is a *varint*: seven bits in each byte, the lowest first, and the high bit set in all bytes
-but the last. The time is a varint too, with its sign in the lowest bit (zigzag).
+A size is a varint, and the time a zigzag varint (``runtime/varints.py``).
 
 Other valid encodings (headers, another order of fields, unknown fields, long varints) raise
 :class:`Unusual`. Then protobuf decodes them.
 """
 
 from typing import Final
+
+from quorumlog.runtime.varints import read_varint
 
 RECORD_TAG: Final = 0x0A
 KEY_TAG: Final = 0x0A
@@ -95,14 +96,11 @@ def cut_time(rest: bytes) -> int:
     """
     if not 2 <= len(rest) <= MAX_TIME_BYTES or rest[0] != TIME_TAG:
         raise Unusual
-    number = rest[-1]
-    if number > 0x7F:
+    if rest[-1] > 0x7F:
         raise Unusual
-    # From the highest bits to the lowest, without the tag.
-    for byte in rest[-2:0:-1]:
-        if byte < 0x80:
-            raise Unusual
-        number = number * 0x80 + (byte - 0x80)
+    number, end = read_varint(rest, 1)
+    if end != len(rest):
+        raise Unusual
     return ~(number >> 1) if number & 1 else number >> 1
 
 
@@ -114,15 +112,7 @@ def cut_field(data: bytes, at: int, length: int, tag: int = RECORD_TAG) -> tuple
     """
     if data[at] != tag:
         raise Unusual
-    size = 0
-    for number in range(_MAX_VARINT_BYTES):
-        at += 1
-        size |= (data[at] & 0x7F) << 7 * number
-        if data[at] <= 0x7F:
-            break
-    else:
-        raise Unusual
-    begin = at + 1
-    if begin + size > length:
+    size, begin = read_varint(data, at + 1)
+    if begin - (at + 1) > _MAX_VARINT_BYTES or begin + size > length:
         raise Unusual
     return begin, begin + size

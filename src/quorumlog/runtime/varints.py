@@ -3,14 +3,16 @@
 A *varint* has seven bits in each byte, the lowest first, and the eighth bit says that another byte
 follows. *Zigzag* maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers are short too.
 
-Loops that run for every record decode short varints inline, because a call would cost as much as
-the rest of their work. ``arrow/record_bounds.py`` decodes whole arrays of them.
+:func:`read_varint` is the only loop that decodes one. Code that runs for every record handles
+varints of one or two bytes inline, because a call would cost as much as the rest of its work.
+``arrow/record_bounds.py`` decodes whole arrays of them.
 """
 
 from collections.abc import Callable
 from typing import Final
 
-_MAX_VARINT_BYTES: Final = 10
+_LATER_SHIFTS: Final = tuple(range(14, 70, 7))
+"""For the third byte of a varint, up to the tenth and last."""
 _MAX_KNOWN: Final = 1 << 14
 """:class:`Encodings` keeps the numbers whose absolute value is below this."""
 
@@ -37,7 +39,7 @@ def zigzag(number: int) -> bytes:
     return varint(number * 2 if number >= 0 else ~number * 2 + 1)
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Return the number that begins at byte ``at``, and where it ends. Raises IndexError if it does
     not end."""
     number = data[at]
@@ -47,12 +49,14 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
     number += (byte << 7) - 0x80
     if byte < 0x80:
         return number, at + 2
-    for index in range(2, _MAX_VARINT_BYTES):
-        byte = data[at + index]
+    at += 2
+    for shift in _LATER_SHIFTS:
+        byte = data[at]
+        at += 1
         # The subtraction removes the continuation bit of the previous byte.
-        number += (byte - 1) << 7 * index
+        number += (byte - 1) << shift
         if byte < 0x80:
-            return number, at + index + 1
+            return number, at
     raise IndexError("a varint is too long")
 
 

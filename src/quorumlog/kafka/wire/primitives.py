@@ -19,7 +19,7 @@ from struct import error as StructError
 from typing import Any, ClassVar, Final, Protocol, Self
 
 from quorumlog.errors import ProtocolError
-from quorumlog.runtime.varints import Encodings, varint
+from quorumlog.runtime.varints import Encodings, read_varint, varint
 from quorumlog.types import Buffer
 
 MAX_ELEMENTS: Final = 100_000
@@ -30,7 +30,7 @@ _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 _INT64: Final = Struct(">q")
 _NO_TAGS: Final = b"\0"
-_VARINT_SHIFTS: Final = (7, 14, 21, 28)
+_MAX_VARINT_BYTES: Final = 5
 
 LENGTHS: Final = (Encodings(_INT32.pack), Encodings(lambda length: varint(length + 1)))
 """``LENGTHS[flexible][length]`` precedes a blob or an array. The length of null is -1."""
@@ -69,25 +69,19 @@ class Reader:
 
     def varint(self) -> int:
         """Read an unsigned integer of at most 32 bits."""
-        # Not `read_varint`: this runs for every string and array, and has a lower limit.
         data, position = self._data, self.position
         try:
             value = data[position]
             if value < 0x80:  # nearly all lengths and counts
                 self.position = position + 1
                 return value
-            value &= 0x7F
-            for shift in _VARINT_SHIFTS:
-                position += 1
-                byte = data[position]
-                value |= (byte & 0x7F) << shift
-                if byte < 0x80:
-                    if value >> 32:
-                        break
-                    self.position = position + 1
-                    return value
+            value, end = read_varint(data, position)
+            if end - position <= _MAX_VARINT_BYTES and not value >> 32:
+                self.position = end
+                return value
         except IndexError:
-            raise self._truncated(self.remaining + 1) from None
+            if self.remaining < _MAX_VARINT_BYTES:
+                raise self._truncated(self.remaining + 1) from None
         raise self._malformed("an integer of more than 32 bits")
 
     def string(self, flexible: bool) -> str:
