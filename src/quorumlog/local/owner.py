@@ -16,21 +16,28 @@ remedies:
 
 import os
 import sys
-from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from types import CodeType
-from typing import Any, Final
+from pkgutil import iter_modules
+from typing import Final
 
+import quorumlog
+from quorumlog.errors import ConfigError
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 
-_IMPORTED_BY_NAME: Final = (
-    "_xxsubinterpreters",
-    "concurrent.futures.thread",
-    "encodings.idna",
-    "encodings.utf_8_sig",
+_NOT_OF_A_NODE: Final = frozenset(
+    {"__main__", "arrow", "cli", "client", "django", "eventsourcing", "files", "gateway", "http"}
+    | {"outbox", "projections", "testing", "tracing"}
 )
-"""The node uses these, although none of its statements imports them."""
+"""Large packages of quorumlog from which the node of a directory imports nothing lazily."""
+
+_LAZY_LIBRARIES: Final = (
+    *("_xxsubinterpreters", "concurrent.futures.thread", "encodings.idna", "encodings.utf_8_sig"),
+    *("ctypes", "difflib", "tempfile", "tomllib", "google.protobuf.json_format", "structlog"),
+    *("backports.zstd", "compression.zstd", "cramjam", "uvloop"),
+    *("cryptography.hazmat.primitives.ciphers.aead", "dns.asyncresolver", "dns.rdtypes.IN.SRV"),
+)
+"""Other modules that the node imports at their first use. A test compares this with its source."""
 
 
 def become_owner(path: str) -> None:
@@ -86,7 +93,7 @@ def _hold_import_paths() -> None:
 
 def _installed_packages() -> list[str]:
     """Return the paths of the modules and packages that this process can import."""
-    paths = [f"{sys.modules['quorumlog'].__path__[0]}/errors.py"]
+    paths = [f"{quorumlog.__path__[0]}/errors.py"]
     for directory in sys.path:
         with suppress(OSError):
             for name in os.listdir(directory):
@@ -97,40 +104,19 @@ def _installed_packages() -> list[str]:
 
 def _import_whole_node() -> None:
     """Import the node, and all that its functions would import later. This takes seconds."""
-    import_module("quorumlog.local.directory")
-    for name in _IMPORTED_BY_NAME:
-        with suppress(ImportError):  # another version of Python
+    for name in _LAZY_LIBRARIES:
+        with suppress(ImportError):  # an extra that is not installed, or another Python
             import_module(name)
-    searched: set[str] = set()
-    # Each round may load further modules, whose functions have imports too.
-    while True:
-        loaded = {name for name in sys.modules if name.startswith("quorumlog.")} - searched
-        if not loaded:
-            return
-        searched |= loaded
-        for name in sorted(loaded):
-            loader: Any = sys.modules[name].__loader__
-            for module, members in _later_imports(loader.get_code(name)):
-                with suppress(ImportError):  # an extra that is not installed
-                    __import__(module, fromlist=members)
+    for module in iter_modules(quorumlog.__path__):
+        if module.name not in _NOT_OF_A_NODE:
+            _import_with_submodules(f"quorumlog.{module.name}")
 
 
-def _later_imports(code: CodeType) -> Iterator[tuple[str, list[str]]]:
-    """Yield the modules that the functions in ``code`` import, each with the name after ``import``
-    if the statement begins with ``from``."""
-    import dis
-
-    for inner in code.co_consts:
-        if not isinstance(inner, CodeType):
-            continue
-        yield from _later_imports(inner)
-        opcodes = inner.co_code[::2]  # an instruction has two bytes: its opcode and its argument
-        if dis.opmap["IMPORT_NAME"] not in opcodes:
-            continue  # most functions, which are slow to disassemble
-        module = ""
-        for instruction in dis.get_instructions(inner):
-            if instruction.opname == "IMPORT_NAME":
-                module = instruction.argval
-                yield module, []
-            elif instruction.opname == "IMPORT_FROM":
-                yield module, [instruction.argval]
+def _import_with_submodules(name: str) -> None:
+    # Not `pkgutil.walk_packages`, which cannot skip a package.
+    try:
+        paths = getattr(import_module(name), "__path__", [])
+    except (ImportError, ConfigError):  # it needs an extra that is not installed
+        return
+    for module in iter_modules(paths):
+        _import_with_submodules(f"{name}.{module.name}")
