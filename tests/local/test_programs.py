@@ -77,6 +77,22 @@ with client.consumer(name, follow=False) as consumer:
         print(record.value.decode())
 """
 
+FILTERS = """
+import logging, sys, time, quorumlog
+
+class Own(logging.Handler):
+    def emit(self, record): ...
+
+handler = Own()
+handler.addFilter(bool)
+for _ in range(2):
+    with quorumlog.connect(sys.argv[1]) as client:
+        client.list_topics()
+        print(len(handler.filters))
+    while handler.filters != [bool]:  # the last thread may still be ending
+        time.sleep(0.01)
+"""
+
 
 @pytest.fixture(scope="module")
 def server():
@@ -139,3 +155,8 @@ def test_a_logging_handler_writes_to_a_topic(run, address):
 def test_a_logging_handler_gets_the_records_of_the_node_and_of_asyncio(run):
     events = {line.split()[0] for line in run(WITHOUT_UVLOOP + LOGGING, EXCLUSIVE)}
     assert {"leadership_won", "Using"} <= events
+
+
+@pytest.mark.parametrize("address", ["memory:", SHARED])
+def test_logging_handlers_are_as_before_when_the_last_client_has_closed(run, address):
+    assert run(FILTERS, address) == ["2", "2"]

@@ -65,8 +65,8 @@ def test_a_handler_that_fails_gets_the_next_record_with_its_context(handler):
 
 def test_handlers_for_files_stay_as_they_are(tmp_path, caplog):
     handlers = logging.StreamHandler(), logging.FileHandler(tmp_path / "log", delay=True)
-    log_relay.guard_handlers()
-    assert [each.filters for each in (*handlers, caplog.handler)] == [[], [], []]
+    with log_relay.relaying():
+        assert [each.filters for each in (*handlers, caplog.handler)] == [[], [], []]
 
 
 def test_a_handler_whose_stream_is_not_available_gets_the_filter():
@@ -76,5 +76,13 @@ def test_a_handler_whose_stream_is_not_available_gets_the_filter():
             raise RuntimeError("outside of a request")
 
     handler = PerRequest()
-    log_relay.guard_handlers()
-    assert len(handler.filters) == 1
+    with log_relay.relaying():
+        assert len(handler.filters) == 1
+
+
+def test_the_root_logger_is_served_without_the_private_list_of_handlers(handler, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root, "handlers", [handler])
+        patch.setattr(logging, "_handlerList", None)
+        with log_relay.relaying():
+            assert len(handler.filters) == 1

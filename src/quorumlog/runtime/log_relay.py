@@ -7,6 +7,10 @@ passes the records of these threads to a *relay* thread. That one calls the hand
 
 Handlers of the standard library that write to a file or the terminal get no filter. They cannot use
 a client, and their lines must not be late when the program crashes.
+
+This alters objects of the program, but nothing else keeps such handlers working: a queue behind our
+own loggers would miss the records of callbacks and of asyncio. The filter passes the records of all
+other threads, and is removed when the last of these threads ends.
 """
 
 import atexit
@@ -33,18 +37,21 @@ _PLAIN_MODULES: Final = ("logging", "_pytest.logging")
 """The second has ``caplog``, which a test reads at once."""
 
 _this_thread: Final = threading.local()
-_newest_handler: list[ref[logging.Handler]] = []
 
 
 @contextmanager
 def relaying(is_on: bool = True) -> Iterator[None]:
     """Pass the records that this thread logs within the block to the relay thread."""
     before = is_relaying()
+    block = object()
     try:
         _this_thread.is_relaying = is_on
+        if is_on:
+            _filters.hold(block)
         yield
     finally:
         _this_thread.is_relaying = before
+        _filters.release(block)
 
 
 def is_relaying() -> bool:
@@ -54,18 +61,61 @@ def is_relaying() -> bool:
 def guard_handlers() -> None:
     """Add the filter to new handlers. Call this before waiting for a thread that relays, and before
     logging in one. Without a new handler, it costs one comparison."""
-    global _newest_handler
-    # `logging` has no public list of handlers, and a walk over all loggers is too slow.
-    handlers: list[ref[logging.Handler]] = getattr(logging, "_handlerList", [])
-    newest = handlers[-1:]
-    if newest == _newest_handler:
-        return
-    for reference in list(handlers):
-        handler = reference()
-        if handler is not None and _needs_filter(handler):
-            # First, so that the other filters run once. A new list, as threads may be in the old.
-            handler.filters = [_Filter(reference), *handler.filters]
-    _newest_handler = newest
+    _filters.add()
+
+
+def _all_handlers() -> list[ref[logging.Handler]]:
+    """Return the handlers, the newest last. ``logging`` has no public list, and a walk over all
+    loggers is too slow. Should its private list go, the root logger's handlers still work."""
+    handlers: list[ref[logging.Handler]] | None = getattr(logging, "_handlerList", None)
+    return [ref(each) for each in logging.root.handlers] if handlers is None else handlers
+
+
+class _Filters:
+    """Keeps the filter on the handlers while any thread is in a block of :func:`relaying`.
+
+    Each change gives a handler a new list of filters, because threads may be iterating the old one.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._lock = threading.RLock()  # a finalizer or a signal handler may use a client
+        self._blocks: set[object] = set()
+        self._newest: list[ref[logging.Handler]] = []
+
+    def hold(self, block: object) -> None:
+        with self._lock:
+            self._blocks.add(block)
+            self.add()
+
+    def add(self) -> None:
+        if _all_handlers()[-1:] == self._newest:
+            return
+        with self._lock:
+            handlers = list(_all_handlers()) if self._blocks else []
+            for reference in handlers:
+                handler = reference()
+                if handler is not None and _needs_filter(handler):
+                    # First, so that the other filters run once.
+                    handler.filters = [_Filter(reference), *handler.filters]
+            self._newest = handlers[-1:]
+
+    def release(self, block: object) -> None:
+        with self._lock:
+            self._blocks.discard(block)
+            if self._blocks:
+                return
+            self._newest = []
+            for reference in list(_all_handlers()):
+                handler = reference()
+                if handler is not None and _has_filter(handler):
+                    handler.filters = [it for it in handler.filters if not isinstance(it, _Filter)]
+
+
+def _has_filter(handler: logging.Handler) -> bool:
+    return any(isinstance(each, _Filter) for each in handler.filters)
 
 
 def _needs_filter(handler: logging.Handler) -> bool:
@@ -78,7 +128,7 @@ def _needs_filter(handler: logging.Handler) -> bool:
     methods = handler.emit, handler.handle
     if is_plain_stream and all(getattr(m, "__module__", "") in _PLAIN_MODULES for m in methods):
         return False
-    return not any(isinstance(each, _Filter) for each in handler.filters)
+    return not _has_filter(handler)
 
 
 class _Filter:
@@ -145,6 +195,8 @@ def _report_dropped(count: int) -> None:
     logging.getLogger(__name__).warning("log_lines_dropped lines=%d", count, extra=fields)
 
 
+_filters: Final = _Filters()
+at_fork(after_in_child=_filters.reset)
 _relay: Final = _Relay()
 at_fork(after_in_child=_relay.reset)
 atexit.register(_relay.wait)  # runs before `logging` closes the handlers

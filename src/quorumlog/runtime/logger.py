@@ -12,7 +12,6 @@ import sys
 import traceback
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
-from types import FrameType
 from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
@@ -30,6 +29,8 @@ _LEVELS: Final = {
     "error": logging.ERROR,
 }
 _PLAIN: Final = (str, int, float, bool, list, tuple, dict, type(None))
+_CALLER_LEVEL: Final = 5
+"""The caller is above ``_write_record``, ``_process``, ``_write`` and a method such as ``info``."""
 
 logging.getLogger(ROOT).addHandler(logging.NullHandler())
 
@@ -124,16 +125,16 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
             for key, value in values.items()
         }
         message = " ".join([event, *(f"{key}={_quoted(value)}" for key, value in plain.items())])
-        caller = _caller()
+        path, line, function, _ = logger.findCaller(stacklevel=_CALLER_LEVEL)
         record = logger.makeRecord(
             logger.name,
             level,
-            caller.f_code.co_filename,
-            caller.f_lineno,
+            path,
+            line,
             message,
             (),
             None,
-            caller.f_code.co_name,
+            function,
             {"event": event, "values": plain},
         )
         if error is not None:
@@ -189,14 +190,3 @@ def _quoted(value: object) -> str:
     """Format ``value`` as one word, so that it cannot look like another value or line."""
     text = text_of(value)
     return text if text.isprintable() and text and " " not in text else repr(text)
-
-
-def _caller() -> FrameType:
-    """Return the frame of the caller: the first one outside of this module."""
-    frame = sys._getframe(1)
-    while frame.f_back is not None:
-        module = frame.f_globals.get("__name__", "")
-        if module != __name__:
-            break
-        frame = frame.f_back
-    return frame
