@@ -368,7 +368,7 @@ class TailReadings:
         if must_wait and offset < stable_offset_of(led.replica):
             return False
         # All who want the same result are members of this reading.
-        fetch = self._broker.read_local(led, offset, max_bytes, is_shared=False)
+        fetch = self._broker.fetcher.read_local(led, offset, max_bytes, is_shared=False)
         next_offset, end = fetch.next_offset, fetch.high_watermark
         if next_offset == offset < end:
             return False  # the records are many, or not in memory

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.broker.broker import Broker
+from quorumlog.broker.fetcher import Fetcher
 from quorumlog.kafka import fetch_session
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.fetch import FetchPartition, PartitionData
@@ -53,9 +53,9 @@ async def test_a_fetch_reads_only_the_partitions_with_news_and_starts_no_task(
     has_session, monkeypatch
 ):
     async with reading(20, has_session) as (_, reader, writer):
-        read, read_local = [], Broker.read_local
+        read, read_local = [], Fetcher.read_local
         monkeypatch.setattr(
-            Broker, "read_local", lambda *it: read.append(it[1].group) or read_local(*it)
+            Fetcher, "read_local", lambda *it: read.append(it[1].group) or read_local(*it)
         )
         offsets = [0] * 20
         for at in (7, 3, 7):

@@ -28,6 +28,7 @@ _WITHOUT_A_NETWORK = [
     "admin/topics.py",
     "broker/backups/*.py",
     "broker/broker.py",
+    "broker/fetcher.py",
     "groups/*.py",
     "broker/leader_relay.py",
     "broker/limits.py",

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.broker.broker import Broker
+from quorumlog.broker.fetcher import Fetcher
 from quorumlog.runtime.disk_reads import DiskReads
 from sim.mutant import Edit, Mutant
 from sim.swarm import Swarm
@@ -28,11 +28,11 @@ READ_MUTANTS: Final = (
     ),
     Mutant(
         "a late read continues at the present end of the log",
-        Broker,
+        Fetcher,
         "_replay",
         Edit(
-            "fetched.next_offset, start, end, False, fetched.is_plain",
-            "stable_offset_of(replica), start, stable_offset_of(replica)",
+            "found.next_offset, read.start, read.end, False, found.is_plain",
+            "stable_offset_of(replica), read.start, stable_offset_of(replica)",
         ),
         10,
         _cold,

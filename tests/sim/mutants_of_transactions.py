@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.broker import broker
+from quorumlog.broker.fetcher import Fetcher
 from quorumlog.kafka.groups.positions import Positions
 from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.reading.aborted import AbortedRanges
@@ -104,7 +104,7 @@ TRANSACTION_MUTANTS: Final = (
     ),
     Mutant(
         "native readers pass the stable offset",
-        broker.Broker,
+        Fetcher,
         "_range_around",
         Edit("stable_offset_of(replica) if isolation is _STABLE else committed", "committed"),
         _FEW,

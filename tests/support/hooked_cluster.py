@@ -97,8 +97,8 @@ class HookedCluster:
         self.loop.complete(brokers.start())
         for broker in (node.broker for node in brokers.nodes.values()):
             broker.produce = partial(self._produce, broker, broker.produce)
-            broker._read_near_end = partial(self._read, broker._read_near_end)
-            broker._replay = partial(self._replay, broker._replay)
+            broker.fetcher._read_near_end = partial(self._read, broker.fetcher._read_near_end)
+            broker.fetcher._replay = partial(self._replay, broker.fetcher._replay)
         self.metadata = self.node(self.addresses[0]).controller.metadata
         self.elect_in(METADATA_GROUP, self.addresses[0])
         self._until(lambda: len(self.metadata.nodes()) == len(self.nodes))
@@ -168,15 +168,15 @@ class HookedCluster:
             produce(topic, partition, draft, token, topic_id)
         raise error
 
-    def _read(self, read, replica, offset, *limits):
-        return self._rewritten(read(replica, offset, *limits), replica, offset)
+    def _read(self, read_near_end, read, *options):
+        return self._rewritten(read_near_end(read, *options), read)
 
-    async def _replay(self, replay, replica, offset, *limits):
-        return self._rewritten(await replay(replica, offset, *limits), replica, offset)
+    async def _replay(self, replay, read):
+        return self._rewritten(await replay(read), read)
 
-    def _rewritten(self, fetch, replica, offset):
-        partition = self._partitions.get(replica.group)
-        return partition.rewritten(fetch, offset) if fetch and partition else fetch
+    def _rewritten(self, fetch, read):
+        partition = self._partitions.get(read.replica.group)
+        return partition.rewritten(fetch, read.offset) if fetch and partition else fetch
 
     # -- topics --------------------------------------------------------------------------------
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog.broker.broker import Broker
+from quorumlog.broker.fetcher import Fetcher
 from quorumlog.errors import NotLeader, OffsetOutOfRange
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import iterate_batches
@@ -105,7 +105,7 @@ async def test_a_replica_that_is_removed_meanwhile_is_not_corrupt():
 MUTANTS = (
     Mutant(
         "records that are uploaded during a read count as deleted",
-        Broker,
+        Fetcher,
         "_replay",
         Edit("except OffsetOutOfRange:", "except ():"),
         check=test_records_that_are_uploaded_meanwhile_come_from_the_bucket,

@@ -19,20 +19,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 from quorumlog.access.quotas.storage import Storage
+from quorumlog.broker.fetcher import CATCHING_UP, Fetcher, end_for
 from quorumlog.broker.response_memory import (
     Hold,
     ResponseMemory,
 )
 from quorumlog.broker.tables import NodeTables
-from quorumlog.broker.translation import ALL_METHODS, needs_translation, translated
+from quorumlog.broker.translation import ALL_METHODS
 from quorumlog.cleaning.retention import log_deletion
 from quorumlog.control.controller import Controller
 from quorumlog.errors import (
     Closed,
-    Corrupt,
     InvalidArgument,
     InvariantViolation,
     NotLeader,
@@ -61,24 +61,18 @@ from quorumlog.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.partition.selections import SelectingReader, Selections
 from quorumlog.partition.transactions import Confirmation
 from quorumlog.partition.uploaded import (
-    UploadedRecords,
     aborted_of,
-    is_full,
     stable_offset_of,
     start_of,
-    timestamp_of,
     wait_until_stable,
 )
 from quorumlog.partition.values import (
-    At,
     CheckpointAck,
     ClusterView,
-    Earliest,
     Fetch,
     Isolation,
     KeyedAck,
     KeyPage,
-    Latest,
     OffsetInfo,
     PartitionStatus,
     ProduceAck,
@@ -95,9 +89,7 @@ from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock, cached
-from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.runtime.turn_cache import TurnCache
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.status.gossip_view import RUNNING, without_removed
 from quorumlog.status.reports.led_groups import LedGroups
 from quorumlog.status.reports.replacements import Replacement
@@ -112,9 +104,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.backups.staging import Staging
     from quorumlog.control.placement.balance import Plan
     from quorumlog.log.format.transaction_end import TransactionEnd
-    from quorumlog.log.reading.aborted import AbortedRanges
     from quorumlog.partition.record_counts import Unread
-    from quorumlog.partition.scans import Scans
     from quorumlog.partition.transaction_state import OpenTransaction
     from quorumlog.status.reports.copies import Copy
     from quorumlog.tiering.object_check import ObjectCheck
@@ -142,11 +132,11 @@ class Broker:
         self.idleness = host.idleness
         self._controller = controller
         self._membership = membership
-        self._fetches: TurnCache[tuple[Replica, int, int, int, int], Fetch] = TurnCache()
-        self._translations: TurnCache[tuple[int, int], tuple[Fetch, Fetch]] = TurnCache()
-        self._stable_fetches: TurnCache[int, tuple[Fetch, Fetch]] = TurnCache()
         self.storage = Storage(self._metadata)
         self.response_memory = ResponseMemory()
+        self.fetcher = Fetcher(
+            host, controller.partitions, controller.bucket_reader, self.response_memory
+        )
         self.converted_bytes = 0
         """The sum of the bodies that were converted for the setting ``compression``. That has no
         pauses, so a caller with many batches lets other tasks run as this grows."""
@@ -181,13 +171,7 @@ class Broker:
         )
         self.bucket = controller.bucket
 
-    # Only filtered reads, backups and checks of the bucket need the next parts, and import them.
-
-    @cached_property
-    def _scans(self) -> "Scans":
-        from quorumlog.partition.scans import Scans
-
-        return Scans(self._host.reads)
+    # Only backups need the next parts, and import them.
 
     @cached_property
     def log_reading(self) -> "LogReading":
@@ -715,214 +699,25 @@ class Broker:
             CodecUnavailable: this node lacks the library for a translation.
         """
         info = self.metadata.partition(topic, partition, topic_id)
-        topic_id = topic_id or self._metadata.topic_id(topic)
-        replica = self._leading(info) if not allow_follower else self._hosted(info)
+        replica = self._hosted(info) if allow_follower else self._leading(info)
         watermark = replica.high_watermark
-        if max_wait_s > 0 and _end_for(isolation, replica) <= offset <= watermark.value:
+        if max_wait_s > 0 and end_for(isolation, replica) <= offset <= watermark.value:
             if isolation is _STABLE and aborted_of(replica) is not None:
                 await wait_until_stable(replica, offset, max_wait_s)
             else:
                 await watermark.wait_above(offset, max_wait_s)
             if not allow_follower:
                 self._leading(info)
-        start, end = self._range_around(replica, offset, isolation)
-        if hold is not None and max_bytes and offset < end and not replica.log.is_near_end(offset):
-            if offset < replica.log.start_offset:
-                hold.set_apart("bucket")  # which may hang
-            max_bytes = hold.take(max_bytes)
-        if offset >= end or not max_bytes:
-            return Fetch(b"", offset, start, end)
-        # Taken before the read, during which the partition may forget aborted ranges.
-        aborted = aborted_of(replica) if isolation is _STABLE else None
-        if aborted is not None and aborted.end_of_hole(offset) > offset:
-            return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
-        fetch: Fetch | None
-        try:
-            if offset < replica.log.start_offset:
-                fetch = await self._download(replica, offset, max_bytes, start, end, wanted)
-            elif wanted is not None:
-                fetch = await self._scan(replica, offset, max_bytes, start, end, wanted)
-            elif (recent := self._read_near_end(replica, offset, max_bytes, start, end)) is None:
-                fetch = await self._replay(replica, offset, max_bytes, start, end)
-            else:
-                fetch = recent
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
-        if fetch is None:
-            # With the id, because the name may be another topic's by now.
-            again = partial(self.fetch, methods=methods, isolation=isolation, hold=hold)
-            return await again(
-                topic, partition, offset, max_bytes, 0, allow_follower, topic_id, wanted
-            )
-        if aborted is not None:
-            fetch = self._without_aborted(fetch, offset, aborted)
-        # Before the traffic is counted, because a translation may end earlier.
-        if needs_translation(fetch, methods):
-            fetch = await self._translated(fetch, methods, max_bytes)
-        # The topic may have been deleted while this call waited.
-        if (machine := self._controller.partitions.get(info.group)) is not None:
-            machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
-        return fetch
-
-    def _read_near_end(
-        self,
-        replica: Replica,
-        offset: int,
-        max_bytes: int,
-        start: int,
-        end: int,
-        is_shared: bool = True,
-    ) -> Fetch | None:
-        """Serve a consumer that keeps up, before all work that can wait. None: it is behind."""
-        # A commit wakes all consumers at the end of the log in the same turn.
-        key = (replica, offset, max_bytes, start, end)
-        if is_shared and (fetch := self._fetches.get(key)) is not None:
-            return fetch
-        if not replica.log.is_near_end(offset):
-            return None
-        try:
-            data, next_offset, is_plain = cached(partial(replica.log.fetch, offset, max_bytes, end))
-        except WouldBlock:
-            return None  # a flush in a thread has just dropped the batches from memory
-        fetch = Fetch(data, next_offset, start, end, False, is_plain)
-        return self._fetches.put(key, fetch) if is_shared else fetch
-
-    async def _replay(
-        self, replica: Replica, offset: int, max_bytes: int, start: int, end: int
-    ) -> Fetch | None:
-        """Read from the local log, as work that can wait. None: the records were deleted or have
-        moved to the bucket meanwhile, so the fetch starts again."""
-        await defer(Work.READ)
-        try:
-            fetched = await replica.read(partial(replica.log.fetch, offset, max_bytes, end))
-        except OffsetOutOfRange:
-            if offset >= replica.log.start_offset:
-                raise
-            return None
-        await defer(Work.READ)  # for the caller, which converts and sends them
-        return Fetch(fetched.data, fetched.next_offset, start, end, False, fetched.is_plain)
-
-    async def _download(
-        self,
-        replica: Replica,
-        offset: int,
-        max_bytes: int,
-        start: int,
-        end: int,
-        wanted: ReadFilter | None,
-    ) -> Fetch:
-        """Read records that are only in the bucket."""
-        data, stop = await self._uploaded(replica).fetch(offset, max_bytes, wanted)
-        if wanted is not None:
-            data, stop = await self._scans.filter(data, offset, stop, wanted)
-        await defer(Work.READ)
-        return Fetch(data, stop, start, end, wanted is not None)
-
-    def _without_aborted(self, fetch: Fetch, offset: int, aborted: "AbortedRanges") -> Fetch:
-        """Every read of a partition with transactions passes this method, unless it has
-        ``Isolation.ALL``. Readers that got the same ``fetch`` share the result."""
-        if fetch.is_plain:
-            return fetch
-        shared = self._stable_fetches.get(id(fetch))
-        if shared is None:
-            result = replace(fetch, data=aborted.for_readers(fetch.data))
-            if fetch.data and not result.data and not fetch.is_filtered:
-                aborted.note_hole(offset, fetch.next_offset)
-            # With `fetch`, so that no other object gets its id.
-            shared = self._stable_fetches.put(id(fetch), (fetch, result))
-        return shared[1]
-
-    async def _translated(self, fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
-        """Readers that got the same ``fetch`` share a translation that has needed no pause."""
-        key = (id(fetch), methods)
-        shared = self._translations.get(key)
-        if shared is None:
-            async with self.response_memory.converting(fetch):
-                result = await translated(fetch, methods, max_bytes)
-            # With `fetch`, so that no other object gets its id.
-            shared = self._translations.put(key, (fetch, result))
-        return shared[1]
-
-    def read_local(
-        self,
-        led: LedPartition,
-        offset: int,
-        max_bytes: int,
-        isolation: Isolation = _STABLE,
-        *,
-        is_shared: bool = True,
-    ) -> Fetch:
-        """As :meth:`fetch`, but it never waits and translates no batch. It serves only readers
-        near the end, and leaves others at their offset. ``led`` must be from this loop iteration.
-
-        ``is_shared``: other callers may want the same result in this turn.
-        """
-        replica, machine = led.replica, led.machine
-        start, end = self._range_around(replica, offset, isolation)
-        is_uploaded = machine.catalog is not None and offset < replica.log.start_offset
-        if offset >= end or not max_bytes or is_uploaded:
-            return Fetch(b"", offset, start, end)
-        aborted = machine.transactions.aborted if isolation is _STABLE else None
-        if aborted is not None and aborted.end_of_hole(offset) > offset:
-            return Fetch(b"", aborted.end_of_hole(offset), start, end)
-        try:
-            fetch = self._read_near_end(replica, offset, max_bytes, start, end, is_shared)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
-        if fetch is None:
-            return Fetch(b"", offset, start, end)
-        if aborted is not None:
-            fetch = self._without_aborted(fetch, offset, aborted)
-        machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
-        return fetch
-
-    def _range_around(self, replica: Replica, offset: int, isolation: Isolation) -> tuple[int, int]:
-        """The first offset, and the end for the reader. Raises unless a fetch at ``offset`` is
-        possible."""
-        start, committed = start_of(replica), replica.high_watermark.value
-        end = stable_offset_of(replica) if isolation is _STABLE else committed
-        if offset < start and not self._uploaded(replica).is_known:
-            raise NotLeader("this node's replica of the partition is catching up")
-        if not start <= offset <= committed:
-            raise OffsetOutOfRange(offset, start, end)
-        return start, end
-
-    def _raise_damaged(self, replica: Replica, error: Corrupt) -> NoReturn:
-        if not self._host.report_damage(replica.group, error):
-            raise self._host.with_advice(error) from error
-        # Other nodes have the records, and one of them will be the leader soon.
-        raise NotLeader("this node's replica of the partition is damaged") from error
+        return await self.fetcher.fetch(
+            replica, offset, max_bytes, wanted, methods, isolation, hold
+        )
 
     def count_fetch(
         self, topic: str, partition: int, topic_id: TopicId, records: int, size_bytes: int
     ) -> None:
         """Count the result of a :meth:`fetch` that further clients get. Raises as that does."""
         group = self.metadata.partition(topic, partition, topic_id).group
-        if (machine := self._controller.partitions.get(group)) is not None:
-            machine.traffic.count_fetch(records, size_bytes)
-
-    async def _scan(
-        self,
-        replica: Replica,
-        offset: int,
-        max_bytes: int,
-        start: int,
-        end: int,
-        wanted: ReadFilter,
-    ) -> Fetch:
-        """Filter a limited part of the local log. ``start`` and ``end`` are the offsets that the
-        partition has."""
-        try:
-            data, next_offset = await self._scans.step(replica.log, offset, end, wanted, max_bytes)
-        except OffsetOutOfRange:
-            if offset < start_of(replica):
-                raise
-            data, next_offset = b"", offset
-        # A step skips the records that have moved to the bucket while it ran. Its result is dropped
-        # then, and the next fetch reads them from the bucket.
-        if start_of(replica) <= offset < replica.log.start_offset:
-            data, next_offset = b"", offset
-        return Fetch(data, next_offset, start, end, is_filtered=True)
+        self.fetcher.count(group, records, size_bytes)
 
     async def time_spans(
         self, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
@@ -933,22 +728,7 @@ class Broker:
         If the result is empty, the caller asks again. Raises as :meth:`fetch`.
         """
         replica = self._leading(self.metadata.partition(topic, partition, topic_id))
-        _, end = self._range_around(replica, offset, Isolation.ALL)
-        if offset < replica.log.start_offset:
-            return await self._uploaded(replica).time_spans(offset)
-        try:
-            spans = await self._scans.time_spans(replica.log, offset, end)
-        except OffsetOutOfRange:
-            if offset >= replica.log.start_offset:
-                raise
-            spans = []
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
-        # The records may have been deleted, or have moved to the bucket, during the step.
-        return spans if offset >= replica.log.start_offset else []
-
-    def _uploaded(self, replica: Replica) -> UploadedRecords:
-        return UploadedRecords(replica, self._controller.bucket_reader)
+        return await self.fetcher.time_spans(replica, offset)
 
     def check_has_bucket(self) -> None:
         """Raise InvalidArgument unless this node has object storage."""
@@ -982,53 +762,22 @@ class Broker:
         """
         led = self.led(topic, partition, topic_id)
         await led.read_barrier()
-        first, end = start_of(led.replica), _end_for(isolation, led.replica)
-        offset: int
-        if isinstance(start, Earliest):
-            offset = first
-        elif isinstance(start, Latest):
-            offset = end
-        elif isinstance(start, At):
-            if not first <= start.offset <= led.replica.high_watermark.value:
-                raise OffsetOutOfRange(start.offset, first, end)
-            offset = start.offset
-        else:
-            offset = min(
-                await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
-            )
-        is_uploaded = offset < min(led.replica.log.start_offset, end)
-        appended_by_ms = await timestamp_of(led.replica, offset) if is_uploaded else None
-        may_have_holes = not is_full(led.replica, range(first, end))
-        lost = tuple(led.machine.client_state.lost_offsets)
-        return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes, lost)
+        return await self.fetcher.find_offset(led, start, isolation)
 
     async def start_of_last(
         self, topic: str, partition: int, count: int, end: int, topic_id: TopicId = ANY_TOPIC
     ) -> int:
         """The offset of the first of the last ``count`` records before ``end``, or the start of the
         partition if it has fewer. Raises as :meth:`fetch`."""
-        from quorumlog.partition.record_counts import RecordCounts
-
         replica = self.led(topic, partition, topic_id).replica
-        counts = RecordCounts(replica, self._controller.bucket_reader)
-        try:
-            return await counts.start_of_last(count, end)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        return await self.fetcher.start_of_last(replica, count, end)
 
     async def unread(
         self, topic: str, partition: int, positions: Sequence[int], topic_id: TopicId = ANY_TOPIC
     ) -> "dict[int, Unread]":
         """The records that follow each of ``positions``. Raises as :meth:`fetch`."""
-        from quorumlog.partition.record_counts import RecordCounts
-        from quorumlog.status.backlogs import COUNT_S
-
         replica = self.led(topic, partition, topic_id).replica
-        until_s = asyncio.get_running_loop().time() + COUNT_S
-        try:
-            return await RecordCounts(replica, None, until_s).unread(positions)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        return await self.fetcher.unread(replica, positions)
 
     async def end_of_term(self, topic: str, partition: int, term: int) -> tuple[int, int] | None:
         """The last term up to ``term`` that has records, and the offset at which the records of
@@ -1387,9 +1136,7 @@ class Broker:
         if replica is None:
             raise NotLeader("this node has no replica of the partition", self._leader_address(info))
         if replica.pending_state is not None:
-            raise NotLeader(
-                "this node's replica of the partition is catching up", self._leader_address(info)
-            )
+            raise NotLeader(CATCHING_UP, self._leader_address(info))
         term, last_index = replica.core.term, replica.log.last_index
         if replica.serving and is_left_behind(term, last_index, info.config_index):
             raise NotLeader("the partition has continued without this node's replica")
@@ -1428,10 +1175,6 @@ class Broker:
             return self.address_of(next(others, None))
         leader = replica.core.leader_id
         return None if leader == self.node_id else self.address_of(leader)
-
-
-def _end_for(isolation: Isolation, replica: Replica) -> int:
-    return stable_offset_of(replica) if isolation is _STABLE else replica.high_watermark.value
 
 
 def _is_a_table(topic: Topic, action: str) -> InvalidArgument:

@@ -35,7 +35,7 @@ async def test_a_scan_without_matches_responds_after_each_step(cluster, caller, 
     request = pb.ConsumeRequest(topic="t", start={"offset": 0}, filter={"key": b"k"})
     responses = service.Consume(request, caller)
     monkeypatch.setattr(scans, "MAX_QUEUED_S", 0)
-    async with cluster.broker._scans._turn:  # other scans keep the node busy
+    async with cluster.broker.fetcher._scans._turn:  # other scans keep the node busy
         assert (await anext(responses)).next_offset == 0
     let_steps_take(1.0)
     turns, steps = [], []

@@ -74,13 +74,13 @@ async def test_subscriptions_get_their_own_records_and_share_a_message(call):
 @pytest.fixture
 def reads(cluster):
     """The offsets at which the broker has read."""
-    offsets, read = [], cluster.broker._range_around
+    offsets, read = [], cluster.broker.fetcher._range_around
 
     def listed(replica, offset, isolation):
         offsets.append(offset)
         return read(replica, offset, isolation)
 
-    cluster.broker._range_around = listed
+    cluster.broker.fetcher._range_around = listed
     return offsets
 
 
@@ -321,7 +321,7 @@ async def test_an_error_ends_the_subscriptions_of_all_calls(cluster, calls):
 
 
 async def test_a_bug_ends_all_calls_that_share_the_read(cluster, calls):
-    cluster.broker.read_local = None
+    cluster.broker.fetcher.read_local = None
     await calls[0].append(b"b")
     await settle()
     for each in calls:

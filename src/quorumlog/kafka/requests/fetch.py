@@ -447,7 +447,7 @@ class _Passes:
                 read.watch(led, start, end)
             return downloaded
         try:
-            fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)
+            fetched = self._broker.fetcher.read_local(led, read.offset, max_bytes, self._isolation)
         except OffsetOutOfRange as error:
             read.set_range(error.start, error.end)
             read.followed.unwatch()

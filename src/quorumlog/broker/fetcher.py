@@ -1,0 +1,339 @@
+"""Reads records and offsets from a replica that ``Broker`` has found.
+
+A fetch passes these steps::
+
+    check the offset -> take memory -> read -> omit aborted batches -> translate -> count
+                                        |
+                bucket, filtered scan, cached end of the log, or replay from the disk
+
+A commit wakes all consumers at the end of a log in the same loop iteration, so they share the
+result of each step. The methods of ``Broker`` with the same names document results and errors.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+
+from quorumlog.broker.response_memory import Hold, ResponseMemory
+from quorumlog.broker.translation import needs_translation, translated
+from quorumlog.errors import (
+    Corrupt,
+    NotLeader,
+    OffsetOutOfRange,
+)
+from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
+from quorumlog.partition.bucket.reader import BucketReader
+from quorumlog.partition.leader import LedPartition
+from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.uploaded import (
+    UploadedRecords,
+    aborted_of,
+    is_full,
+    stable_offset_of,
+    start_of,
+    timestamp_of,
+)
+from quorumlog.partition.values import (
+    At,
+    Earliest,
+    Fetch,
+    Isolation,
+    Latest,
+    OffsetInfo,
+    Start,
+)
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.cached_reads import WouldBlock, cached
+from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.turn_cache import TurnCache
+from quorumlog.types import RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.reading.aborted import AbortedRanges
+    from quorumlog.partition.record_counts import Unread
+    from quorumlog.partition.scans import Scans
+
+CATCHING_UP: Final = "this node's replica of the partition is catching up"
+
+_STABLE: Final = Isolation.STABLE  # an attribute of an enum is slow
+
+
+class _Read(NamedTuple):
+    """One read of a replica, whose reader may see the offsets ``[start, end)``."""
+
+    replica: Replica
+    offset: int
+    max_bytes: int
+    start: int
+    end: int
+
+
+class Fetcher:
+    """The reads of all partitions on one node."""
+
+    def __init__(
+        self,
+        host: GroupHost,
+        machines: Mapping[RaftGroupId, PartitionMachine],
+        bucket: BucketReader,
+        memory: ResponseMemory,
+    ) -> None:
+        self._host = host
+        self._machines = machines
+        self._bucket = bucket
+        self._memory = memory
+        self._fetches: TurnCache[_Read, Fetch] = TurnCache()
+        self._stable_fetches: TurnCache[int, tuple[Fetch, Fetch]] = TurnCache()
+        self._translations: TurnCache[tuple[int, int], tuple[Fetch, Fetch]] = TurnCache()
+
+    async def fetch(
+        self,
+        replica: Replica,
+        offset: int,
+        max_bytes: int,
+        wanted: ReadFilter | None,
+        methods: int,
+        isolation: Isolation,
+        hold: Hold | None,
+    ) -> Fetch:
+        start, end = self._range_around(replica, offset, isolation)
+        if hold is not None and max_bytes and offset < end and not replica.log.is_near_end(offset):
+            if offset < replica.log.start_offset:
+                hold.set_apart("bucket")  # which may hang
+            max_bytes = hold.take(max_bytes)
+        if offset >= end or not max_bytes:
+            return Fetch(b"", offset, start, end)
+        # Taken before the read, during which the partition may forget aborted ranges.
+        aborted = aborted_of(replica) if isolation is _STABLE else None
+        if aborted is not None and aborted.end_of_hole(offset) > offset:
+            return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
+        read = _Read(replica, offset, max_bytes, start, end)
+        fetch: Fetch | None
+        try:
+            if offset < replica.log.start_offset:
+                fetch = await self._download(read, wanted)
+            elif wanted is not None:
+                fetch = await self._scan(read, wanted)
+            else:
+                fetch = self._read_near_end(read) or await self._replay(read)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+        if fetch is None:
+            return await self.fetch(replica, offset, max_bytes, wanted, methods, isolation, hold)
+        if aborted is not None:
+            fetch = self._without_aborted(fetch, offset, aborted)
+        # Before the traffic is counted, because a translation may end earlier.
+        if needs_translation(fetch, methods):
+            fetch = await self._translated(fetch, methods, max_bytes)
+        self.count(replica.group, fetch.next_offset - offset, len(fetch.data))
+        return fetch
+
+    def read_local(
+        self,
+        led: LedPartition,
+        offset: int,
+        max_bytes: int,
+        isolation: Isolation = _STABLE,
+        *,
+        is_shared: bool = True,
+    ) -> Fetch:
+        """As :meth:`fetch`, but it never waits and translates no batch. It serves only readers
+        near the end, and leaves others at their offset. ``led`` must be from this loop iteration.
+
+        ``is_shared``: other callers may want the same result in this iteration.
+        """
+        replica, machine = led.replica, led.machine
+        start, end = self._range_around(replica, offset, isolation)
+        is_uploaded = machine.catalog is not None and offset < replica.log.start_offset
+        if offset >= end or not max_bytes or is_uploaded:
+            return Fetch(b"", offset, start, end)
+        aborted = machine.transactions.aborted if isolation is _STABLE else None
+        if aborted is not None and aborted.end_of_hole(offset) > offset:
+            return Fetch(b"", aborted.end_of_hole(offset), start, end)
+        try:
+            fetch = self._read_near_end(_Read(replica, offset, max_bytes, start, end), is_shared)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+        if fetch is None:
+            return Fetch(b"", offset, start, end)
+        if aborted is not None:
+            fetch = self._without_aborted(fetch, offset, aborted)
+        machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
+        return fetch
+
+    def count(self, group: RaftGroupId, records: int, size_bytes: int) -> None:
+        """Add to the traffic of a partition, unless its topic was deleted during the read."""
+        if (machine := self._machines.get(group)) is not None:
+            machine.traffic.count_fetch(records, size_bytes)
+
+    async def find_offset(
+        self, led: LedPartition, start: Start, isolation: Isolation
+    ) -> OffsetInfo:
+        first, end = start_of(led.replica), end_for(isolation, led.replica)
+        offset: int
+        if isinstance(start, Earliest):
+            offset = first
+        elif isinstance(start, Latest):
+            offset = end
+        elif isinstance(start, At):
+            if not first <= start.offset <= led.replica.high_watermark.value:
+                raise OffsetOutOfRange(start.offset, first, end)
+            offset = start.offset
+        else:
+            offset = min(
+                await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
+            )
+        is_uploaded = offset < min(led.replica.log.start_offset, end)
+        appended_by_ms = await timestamp_of(led.replica, offset) if is_uploaded else None
+        may_have_holes = not is_full(led.replica, range(first, end))
+        lost = tuple(led.machine.client_state.lost_offsets)
+        return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes, lost)
+
+    async def time_spans(self, replica: Replica, offset: int) -> list[TimeSpan]:
+        _, end = self._range_around(replica, offset, Isolation.ALL)
+        if offset < replica.log.start_offset:
+            return await self._uploaded(replica).time_spans(offset)
+        try:
+            spans = await self._scans.time_spans(replica.log, offset, end)
+        except OffsetOutOfRange:
+            if offset >= replica.log.start_offset:
+                raise
+            spans = []
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+        # The records may have been deleted, or have moved to the bucket, during the step.
+        return spans if offset >= replica.log.start_offset else []
+
+    async def start_of_last(self, replica: Replica, count: int, end: int) -> int:
+        from quorumlog.partition.record_counts import RecordCounts
+
+        counts = RecordCounts(replica, self._bucket)
+        try:
+            return await counts.start_of_last(count, end)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+
+    async def unread(self, replica: Replica, positions: Sequence[int]) -> "dict[int, Unread]":
+        from quorumlog.partition.record_counts import RecordCounts
+        from quorumlog.status.backlogs import COUNT_S
+
+        until_s = asyncio.get_running_loop().time() + COUNT_S
+        try:
+            return await RecordCounts(replica, None, until_s).unread(positions)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+
+    # -- the steps of a fetch --------------------------------------------------------------------
+
+    def _range_around(self, replica: Replica, offset: int, isolation: Isolation) -> tuple[int, int]:
+        """The first offset, and the end for the reader. Raises unless a fetch at ``offset`` is
+        possible."""
+        start, committed = start_of(replica), replica.high_watermark.value
+        end = stable_offset_of(replica) if isolation is _STABLE else committed
+        if offset < start and not self._uploaded(replica).is_known:
+            raise NotLeader(CATCHING_UP)
+        if not start <= offset <= committed:
+            raise OffsetOutOfRange(offset, start, end)
+        return start, end
+
+    def _read_near_end(self, read: _Read, is_shared: bool = True) -> Fetch | None:
+        """Serve a consumer that keeps up, before all work that can wait. None: it is behind."""
+        shared = self._fetches.get(read) if is_shared else None
+        if shared is not None:
+            return shared
+        log = read.replica.log
+        if not log.is_near_end(read.offset):
+            return None
+        try:
+            found = cached(partial(log.fetch, read.offset, read.max_bytes, read.end))
+        except WouldBlock:
+            return None  # a flush in a thread has just dropped the batches from memory
+        fetch = Fetch(found.data, found.next_offset, read.start, read.end, False, found.is_plain)
+        return self._fetches.put(read, fetch) if is_shared else fetch
+
+    async def _replay(self, read: _Read) -> Fetch | None:
+        """Read from the local log, as work that can wait. None: the records were deleted or have
+        moved to the bucket meanwhile, so the fetch starts again."""
+        replica, offset = read.replica, read.offset
+        await defer(Work.READ)
+        try:
+            found = await replica.read(partial(replica.log.fetch, offset, read.max_bytes, read.end))
+        except OffsetOutOfRange:
+            if offset >= replica.log.start_offset:
+                raise
+            if replica.pending_state is not None:
+                raise NotLeader(CATCHING_UP) from None
+            return None
+        await defer(Work.READ)  # for the caller, which converts and sends them
+        return Fetch(found.data, found.next_offset, read.start, read.end, False, found.is_plain)
+
+    async def _download(self, read: _Read, wanted: ReadFilter | None) -> Fetch:
+        """Read records that are only in the bucket."""
+        data, stop = await self._uploaded(read.replica).fetch(read.offset, read.max_bytes, wanted)
+        if wanted is not None:
+            data, stop = await self._scans.filter(data, read.offset, stop, wanted)
+        await defer(Work.READ)
+        return Fetch(data, stop, read.start, read.end, wanted is not None)
+
+    async def _scan(self, read: _Read, wanted: ReadFilter) -> Fetch:
+        """Filter a limited part of the local log."""
+        log, offset = read.replica.log, read.offset
+        try:
+            data, stop = await self._scans.step(log, offset, read.end, wanted, read.max_bytes)
+        except OffsetOutOfRange:
+            if offset < start_of(read.replica):
+                raise
+            data, stop = b"", offset
+        # A step skips the records that have moved to the bucket while it ran. Its result is dropped
+        # then, and the next fetch reads them from the bucket.
+        if start_of(read.replica) <= offset < log.start_offset:
+            data, stop = b"", offset
+        return Fetch(data, stop, read.start, read.end, is_filtered=True)
+
+    def _without_aborted(self, fetch: Fetch, offset: int, aborted: "AbortedRanges") -> Fetch:
+        """Every read of a partition with transactions passes this method, unless it has
+        ``Isolation.ALL``. Readers that got the same ``fetch`` share the result."""
+        if fetch.is_plain:
+            return fetch
+        shared = self._stable_fetches.get(id(fetch))
+        if shared is None:
+            result = replace(fetch, data=aborted.for_readers(fetch.data))
+            if fetch.data and not result.data and not fetch.is_filtered:
+                aborted.note_hole(offset, fetch.next_offset)
+            # With `fetch`, so that no other object gets its id.
+            shared = self._stable_fetches.put(id(fetch), (fetch, result))
+        return shared[1]
+
+    async def _translated(self, fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
+        """Readers that got the same ``fetch`` share a translation that has needed no pause."""
+        key = (id(fetch), methods)
+        shared = self._translations.get(key)
+        if shared is None:
+            async with self._memory.converting(fetch):
+                result = await translated(fetch, methods, max_bytes)
+            # With `fetch`, so that no other object gets its id.
+            shared = self._translations.put(key, (fetch, result))
+        return shared[1]
+
+    def _raise_damaged(self, replica: Replica, error: Corrupt) -> NoReturn:
+        if not self._host.report_damage(replica.group, error):
+            raise self._host.with_advice(error) from error
+        # Other nodes have the records, and one of them will be the leader soon.
+        raise NotLeader("this node's replica of the partition is damaged") from error
+
+    def _uploaded(self, replica: Replica) -> UploadedRecords:
+        return UploadedRecords(replica, self._bucket)
+
+    @cached_property
+    def _scans(self) -> "Scans":
+        from quorumlog.partition.scans import Scans  # only filtered reads need it
+
+        return Scans(self._host.reads)
+
+
+def end_for(isolation: Isolation, replica: Replica) -> int:
+    """The offset at which a reader with ``isolation`` stops."""
+    return stable_offset_of(replica) if isolation is _STABLE else replica.high_watermark.value
