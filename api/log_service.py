@@ -21,11 +21,9 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
-    Hashable,
     Sequence,
 )
 from contextlib import aclosing, suppress
-from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -46,13 +44,13 @@ from quorumlog.api.convert import (
     start_of,
 )
 from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.api.reading.partition_cursor import PartitionCursor
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import MAX_POSITIONS, Limits
-from quorumlog.broker.response_memory import Hold
 from quorumlog.errors import (
     ConditionFailed,
     HistoryLost,
@@ -179,35 +177,11 @@ class LogService:
         return stream.responses()
 
     async def Fetch(self, request: quorumlog_pb2.FetchRequest, caller: Caller) -> FetchMessage:
-        topic, partition = request.topic, request.partition
-        topic_id = self._topic_id(request)
-        offset = await self._offset(topic, partition, request.start, topic_id)
+        cursor = await self._cursor(request, self._topic_id(request), request.allow_follower)
         max_bytes = 0 if request.omit_batches else self._limits.response_bytes(request.max_bytes)
         wait_s = min(request.max_wait_ms / 1000, self._limits.max_wait_s)
         with holds.until_sent(self._memory, caller) as hold:
-            fetch = self._fetcher(request, topic_id, offset, hold, request.allow_follower)
-            fetched = await hold.read(fetch, offset, max_bytes, wait_s)
-            return self._message_of(fetched, topic, offset)
-
-    def _fetcher(
-        self,
-        request: quorumlog_pb2.FetchRequest | quorumlog_pb2.ConsumeRequest,
-        topic_id: TopicId,
-        offset: int,
-        hold: Hold,
-        allow_follower: bool = False,
-    ) -> Callable[[int, float], Awaitable[Fetched]]:
-        return partial(
-            self._broker.fetch,
-            request.topic,
-            request.partition,
-            offset,
-            allow_follower=allow_follower,
-            topic_id=topic_id,
-            wanted=ReadFilter.in_request(request),
-            methods=request.methods,
-            hold=hold,
-        )
+            return self._message_of(await cursor.read(hold, max_bytes, wait_s), cursor)
 
     async def Consume(
         self, request: quorumlog_pb2.ConsumeRequest, caller: Caller
@@ -221,7 +195,8 @@ class LogService:
         topic_id = ANY_TOPIC
         try:
             topic_id = self._topic_id(request)
-            async with aclosing(self._consume(request, topic_id, caller)) as messages:
+            stream = holds.for_consume(self._memory, request)
+            async with aclosing(self._consume(request, topic_id, caller, stream)) as messages:
                 async for message in messages:
                     yield message
                     del message  # the next one may wait for memory
@@ -237,7 +212,8 @@ class LogService:
         from quorumlog.api.reading.tail_stream import TailStream
 
         def consume(request: quorumlog_pb2.ConsumeRequest) -> AsyncGenerator[FetchMessage]:
-            return self._consume(request, TopicId(request.topic_id), caller, tail=duplex)
+            stream = holds.SubscriptionHolds(self._memory, scope=duplex)
+            return self._consume(request, TopicId(request.topic_id), caller, stream)
 
         return TailStream(self._tails, duplex, consume, self._memory).responses()
 
@@ -253,48 +229,40 @@ class LogService:
         request: quorumlog_pb2.ConsumeRequest,
         topic_id: TopicId,
         caller: Caller,
-        tail: Hashable = None,
+        stream: holds.StreamHolds,
     ) -> AsyncGenerator[FetchMessage]:
-        """``tail`` is the Tail call that gets the messages, and counts their memory itself."""
+        """The responses of a Consume call, or of one reading of Tail calls."""
         topic, rates, heartbeat_s = request.topic, self._rates, self._limits.heartbeat_s
         max_bytes = self._limits.response_bytes(request.max_bytes)
         wait_s = heartbeat_s if request.follow else 0.0
-        offset = await self._offset(topic, request.partition, request.start, topic_id)
+        cursor = await self._cursor(request, topic_id)
         principal = self._gate.principal_of(caller)
         allowance_bytes = request.allowance_bytes or sys.maxsize
-        if tail is None:
-            stream = holds.for_consume(self._memory, request)
-        else:
-            stream = holds.SubscriptionHolds(self._memory, scope=tail)
         while True:
             size_bytes = min(max_bytes, allowance_bytes)
             if rates.are_set:
                 size_bytes = rates.read_size(principal, topic, size_bytes)
             # Records that a quota holds back must not delay the client's other topics.
             with stream.next_hold(topic if rates.are_set else None) as hold:
-                fetch = self._fetcher(request, topic_id, offset, hold)
-                fetched = await hold.read(fetch, offset, size_bytes, wait_s, heartbeat_s)
+                fetched = await cursor.read(hold, size_bytes, wait_s, heartbeat_s)
+                message, read_bytes = self._message_of(fetched, cursor), len(fetched.data)
+                del fetched  # the message may wait long, and has a copy
                 if hold.is_refused and stream.may_end:
                     # A heartbeat, because a client's time for retries begins at its last response.
-                    yield self._message_of(fetched, topic, offset)
-                    raise holds.RequestAgain(offset)
-                message, read_bytes = self._message_of(fetched, topic, offset), len(fetched.data)
-                del fetched  # the message may wait long, and has a copy
+                    yield message
+                    raise holds.RequestAgain(cursor.offset)
                 sent_bytes = len(message.batches)
                 if sent_bytes > allowance_bytes:
-                    yield replace(
-                        message, batches=b"", next_offset=offset, withheld_bytes=sent_bytes
-                    )
+                    yield message.heartbeat(cursor.offset, withheld_bytes=sent_bytes)
                     return
                 if rates.are_set:
                     turn = rates.book_read(principal, [(topic, read_bytes)])
-                    # Empty messages, so that the client does not take the stream for dead.
                     while await turn.is_later_than(heartbeat_s):
-                        yield replace(message, batches=b"", next_offset=offset)
-                if tail is not None:
-                    hold.release()
+                        yield message.heartbeat(cursor.offset)
+                stream.hand_over(hold)
                 yield message
-            offset, is_behind = message.next_offset, message.next_offset < message.high_watermark
+            cursor.offset = message.next_offset
+            is_behind = cursor.offset < message.high_watermark
             del message
             stream.note_sent(sent_bytes, is_behind=is_behind)
             allowance_bytes -= sent_bytes
@@ -606,21 +574,30 @@ class LogService:
         """Return the topic id in the request, or that of the topic that has the name now."""
         return TopicId(request.topic_id) or self._broker.metadata.topic_id(request.topic)
 
-    async def _offset(
-        self, topic: str, partition: int, message: quorumlog_pb2.Start, topic_id: TopicId
-    ) -> int:
-        """Resolve ``message``. An explicit offset needs no confirmation of the leadership."""
-        start = start_of(message)
+    async def _cursor(
+        self,
+        request: quorumlog_pb2.FetchRequest | quorumlog_pb2.ConsumeRequest,
+        topic_id: TopicId,
+        allow_follower: bool = False,
+    ) -> PartitionCursor:
+        broker, topic, partition = self._broker, request.topic, request.partition
+        start = start_of(request.start)
         if isinstance(start, At):
-            return start.offset
-        return (await self._broker.find_offset(topic, partition, start, topic_id)).offset
+            offset = start.offset  # which needs no confirmation of the leadership
+        else:
+            offset = (await broker.find_offset(topic, partition, start, topic_id)).offset
+        wanted = ReadFilter.in_request(request)
+        return PartitionCursor(
+            broker, topic, partition, topic_id, offset, request.methods, wanted, allow_follower
+        )
 
-    def _message_of(self, fetch: Fetched, topic: str, offset: int) -> FetchMessage:
+    def _message_of(self, fetch: Fetched, cursor: PartitionCursor) -> FetchMessage:
         """Consumers that got the same ``fetch`` from the broker share its message."""
-        key = (id(fetch), offset)
+        key = (id(fetch), cursor.offset)
         shared = self._messages.get(key)
         if shared is None:
-            message = FetchMessage.of(fetch, offset, self._broker.metadata.partition_count(topic))
+            partitions = self._broker.metadata.partition_count(cursor.topic)
+            message = FetchMessage.of(fetch, cursor.offset, partitions)
             # With `fetch`, so that no other object gets its id.
             shared = self._messages.put(key, (fetch, message))
         return shared[1]

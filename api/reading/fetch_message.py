@@ -9,7 +9,7 @@ The batches of a response cover every offset up to ``next_offset``: a GAP batch 
 batches that compaction has removed, or whose transaction was aborted.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from quorumlog.partition.values import Fetch
@@ -48,6 +48,10 @@ class FetchMessage:
             topic_partitions,
             fetch.is_filtered,
         )
+
+    def heartbeat(self, offset: int, withheld_bytes: int = 0) -> "FetchMessage":
+        """This response without its batches, for a client that stays at ``offset``."""
+        return replace(self, batches=b"", next_offset=offset, withheld_bytes=withheld_bytes)
 
     def SerializeToString(self) -> bytes:
         """Return the encoded message. Protobuf messages have a method of the same name, so callers

@@ -6,7 +6,7 @@ while the call runs. The replica wakes the stream when it applies a selected bat
 (``partition/selections.py``). The stream keeps no batches: it reads them from the log when
 its client has room. Three offsets tell it what to read::
 
-    _offset               _read_until                  partition.offset
+    _cursor.offset        _read_until                  partition.offset
        | may be selected:      | known not to be selected:  |
        | read and filter       | skip without reading       |
 
@@ -20,15 +20,13 @@ that has an offset, so the client can first send its selectors in several reques
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
+from quorumlog.api.reading.partition_cursor import PartitionCursor
+from quorumlog.api.serving.request_reader import RequestReader
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import (
-    CallHold,
-    Hold,
-)
+from quorumlog.broker.response_memory import CallHold, Hold
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
@@ -59,8 +57,8 @@ class SelectionStream:
         self._partition: Selections | None = None
         self._begin: pb.ConsumeSelectedRequest | None = None
         """The request that has told the partition and the first offset."""
-        self._offset = 0
-        """The stream has sent or skipped all batches before this offset."""
+        self._cursor: PartitionCursor
+        """Set by :meth:`_join`. The stream has sent or skipped all batches before its offset."""
         self._read_until = 0
         """From here up to ``partition.offset``, the end of the stable batches, no batch is
         selected."""
@@ -83,33 +81,23 @@ class SelectionStream:
 
         Also raises what ``Broker.fetch`` and reading ``requests`` raise.
         """
-        reader = asyncio.create_task(self._read(requests))
-        reader.add_done_callback(lambda _: self._wakeup.notify())
-        try:
+        async with RequestReader(self._read(requests), self._wakeup, self._leave) as reader:
             while self._begin is None and not reader.done():
                 await self._wakeup.wait()
-            begin = self._begin
-            if begin is not None:
-                partition = self._join(begin)
-                while not reader.done():
-                    number, end = self._asked, partition.offset
-                    self._has_caught_up = False
-                    while not self._has_caught_up:
-                        with CallHold(self._broker.response_memory) as hold:
-                            yield await self._next_response(begin, partition, number, end, hold)
-                        # The read and the send may both have finished at once.
-                        await defer_if_long(Work.READ)
-                    if not reader.done():
-                        await self._wait()
-            reader.result()
-        finally:
-            reader.cancel()
-            joined = self._partition
-            if joined is not None:
-                for selector in self._selectors:
-                    joined.selectors.discard(selector, self)
-                del joined.readers[self]
-            await asyncio.gather(reader, return_exceptions=True)
+            if self._begin is None:
+                return
+            partition = self._join(self._begin)
+            while not reader.done():
+                number, end = self._asked, partition.offset
+                self._has_caught_up = False
+                while not self._has_caught_up:
+                    self._skip_to(partition.offset)
+                    with CallHold(self._broker.response_memory) as hold:
+                        yield await self._next_response(number, end, hold)
+                    # The read and the send may both have finished at once.
+                    await defer_if_long(Work.READ)
+                if not reader.done():
+                    await self._wait()
 
     def note(self, start: int, end: int) -> None:
         """The replica has new batches that may be selected. If nothing else is left to read, go
@@ -165,44 +153,39 @@ class SelectionStream:
         """Register with the replica. It reports only later batches, so all earlier ones are
         read."""
         topic_id = TopicId(begin.topic_id) or self._broker.metadata.topic_id(begin.topic)
-        begin.topic_id = topic_id
         partition = self._broker.select(self, begin.topic, begin.partition, topic_id)
         for selector in self._selectors:
             partition.selectors.add(selector, self)
         self._partition = partition
-        self._offset = begin.offset
+        # Selecting needs plain bodies, so no client is spared their translation.
+        self._cursor = PartitionCursor(
+            self._broker,
+            begin.topic,
+            begin.partition,
+            topic_id,
+            begin.offset,
+            NO_METHODS,
+            allow_follower=begin.allow_follower,
+        )
         self._read_until = partition.offset
         return partition
 
-    async def _next_response(
-        self,
-        begin: pb.ConsumeSelectedRequest,
-        partition: Selections,
-        number: int,
-        end: int,
-        hold: Hold,
-    ) -> pb.ConsumeSelectedResponse:
+    def _leave(self) -> None:
+        if self._partition is not None:
+            for selector in self._selectors:
+                self._partition.selectors.discard(selector, self)
+            del self._partition.readers[self]
+
+    async def _next_response(self, number: int, end: int, hold: Hold) -> pb.ConsumeSelectedResponse:
         """Return the next selected batches. The response that reaches ``end`` has ``number``."""
-        self._skip_to(partition.offset)
-        offset, limits = self._offset, self._limits
-        fetch = partial(
-            self._broker.fetch,
-            begin.topic,
-            begin.partition,
-            offset,
-            allow_follower=begin.allow_follower,
-            topic_id=TopicId(begin.topic_id),
-            # Selecting needs plain bodies, so no client is spared their translation.
-            methods=NO_METHODS,
-            hold=hold,
-        )
-        fetched = await hold.read(fetch, offset, limits.fetch_bytes, 0.0, limits.heartbeat_s)
+        offset, limits = self._cursor.offset, self._limits
+        fetched = await self._cursor.read(hold, limits.fetch_bytes, 0.0, limits.heartbeat_s)
         # Checked after the fetch, whose error is better: it names the new leader.
         if self._is_interrupted:
             raise NotLeader("this node's replica of the partition has changed")
         async with self._broker.response_memory.converting(fetched):
             batches, offset = await self._selected(bytes(fetched.without_holes(offset)), offset)
-        self._offset = offset
+        self._cursor.offset = offset
         if offset >= end:
             self._has_caught_up, self._answered = True, number
         return pb.ConsumeSelectedResponse(
@@ -227,13 +210,13 @@ class SelectionStream:
 
     def _skip_to(self, offset: int) -> None:
         """Move on to ``offset``, unless a selected batch may still be unread."""
-        if self._offset >= self._read_until:
-            self._offset = max(self._offset, offset)
+        if self._cursor.offset >= self._read_until:
+            self._cursor.offset = max(self._cursor.offset, offset)
 
     async def _wait(self) -> None:
         """Return when there is something to send, or after ``heartbeat_s``. In the second case
         the client gets a *heartbeat*: a response that has only the next offset and the number."""
-        is_idle = self._offset >= self._read_until and self._asked == self._answered
+        is_idle = self._cursor.offset >= self._read_until and self._asked == self._answered
         if is_idle and not self._is_interrupted:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.heartbeat_s):

@@ -13,6 +13,7 @@ from typing import Final
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.api.reading.tail_readings import Reading, TailMessage, TailReadings
 from quorumlog.api.serving.duplex import Duplex
+from quorumlog.api.serving.request_reader import RequestReader
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
     UNCOUNTED_BYTES,
@@ -83,9 +84,7 @@ class TailStream:
 
         Also raises what reading the requests raises.
         """
-        reader = asyncio.create_task(self._read())
-        reader.add_done_callback(lambda _: self._wakeup.notify())
-        try:
+        async with RequestReader(self._read(), self._wakeup, self._close) as reader:
             while self._error is None and not reader.done():
                 if self._refused is not None or self._unsent:
                     self.is_sending = True
@@ -97,15 +96,6 @@ class TailStream:
                     await self._wakeup.wait()
             if self._error is not None:
                 raise self._error
-            reader.result()
-        finally:
-            reader.cancel()
-            # Free the memory now: a shared reading may still refer to this call.
-            self._unsent.clear()
-            self._refused = None
-            self._hold.release()
-            ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
-            await asyncio.wait([reader, *filter(None, ended)])
 
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
         """Queue a response for the subscriptions ``numbers``, and return whether there is room for
@@ -157,6 +147,14 @@ class TailStream:
                 await self.wait_for_room()
             elif request.id in self.subscriptions:
                 self._readings.end(self, request.id)
+
+    def _close(self) -> list[asyncio.Task[None]]:
+        # Free the memory now: a shared reading may still refer to this call.
+        self._unsent.clear()
+        self._refused = None
+        self._hold.release()
+        ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
+        return [task for task in ended if task is not None]
 
     def _subscribe(self, number: int, request: pb.ConsumeRequest) -> None:
         if number in self.subscriptions:

@@ -49,6 +49,9 @@ class StreamHolds:
         """With ``topic``, it does not delay the client's other topics."""
         return _requested(self._memory, self._scope, topic)
 
+    def hand_over(self, hold: Hold) -> None:
+        """The response of ``hold`` is about to be sent."""
+
     def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
         """The transport has taken a response."""
 
@@ -61,6 +64,9 @@ class SubscriptionHolds(StreamHolds):
         if topic is None and self._memory.is_pool_full:
             return CallHold(self._memory, "subscriptions")
         return super().next_hold(topic)
+
+    def hand_over(self, hold: Hold) -> None:
+        hold.release()  # the call counts its queue itself
 
 
 class _KeptOpen(StreamHolds):

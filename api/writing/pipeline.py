@@ -14,6 +14,7 @@ from time import perf_counter
 from typing import Final, Generic, TypeVar
 
 from quorumlog.api.serving.duplex import Duplex, Pause
+from quorumlog.api.serving.request_reader import RequestReader
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.partition.values import ProduceAck
@@ -81,9 +82,7 @@ class ProducePipeline(Generic[Request, Response]):
         To stop reading, close the iterator (``contextlib.aclosing``). This does not cancel requests
         that were submitted. Raises what reading, ``accept`` and ``respond`` raise.
         """
-        reader = asyncio.create_task(self._read(accept))
-        reader.add_done_callback(lambda done: self._wakeup.notify())
-        try:
+        async with RequestReader(self._read(accept), self._wakeup, self._close) as reader:
             while self._sending is not None or not reader.done():
                 if self._sending is None:
                     await self._wakeup.wait()
@@ -95,11 +94,9 @@ class ProducePipeline(Generic[Request, Response]):
                 self._release(self._sending)
                 self._sending = None
                 self.flush()
-            reader.result()
-        finally:
-            self._sending = []  # so that late outcomes send nothing
-            reader.cancel()
-            await asyncio.wait([reader])
+
+    def _close(self) -> None:
+        self._sending = []  # so that late outcomes send nothing
 
     def add(self, submissions: Sequence[Submission]) -> Pause | None:
         """Wait for the outcomes of ``submissions``. Returns a pause if the stream is full."""
