@@ -21,8 +21,8 @@ from quorumlog.log.cleaning.purge import PurgePass, is_ready
 from quorumlog.log.cleaning.record_ages import SteadyClock
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.log import Log, SegmentInfo
-from quorumlog.log.pacer import Pacer, Stopped, StopSignal
 from quorumlog.log.segments.disk_errors import is_full, is_interruption, shortage_of
+from quorumlog.log.throttle import Stopped, StopSignal, Throttle
 from quorumlog.log.writing.compacted_file import remove_attempts
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
@@ -164,8 +164,8 @@ class Compactor:
         if not all(is_ready(info, context.log) for info in concerned):
             return None
         remove_attempts(self._disk, self._directory)
-        pacer = Pacer(context.settings.bytes_s, context.clock, self._stop)
-        rewriter = SegmentRewriter(context.log, self._disk, self._keys, context.clock, pacer)
+        throttle = Throttle(context.settings.bytes_s, context.clock, self._stop)
+        rewriter = SegmentRewriter(context.log, self._disk, self._keys, context.clock, throttle)
         run = PurgePass(context.log, order, rewriter)
         is_complete = False
         with closing(rewriter), suppress(Stopped):
@@ -174,7 +174,7 @@ class Compactor:
                 run.join(self._segment_bytes, retention)
             is_complete = not run.has_skipped
         purged_to = Offset(order.offsets.stop)
-        return CompactionReport(is_complete, purged_to, run.totals, pacer.spent_bytes)
+        return CompactionReport(is_complete, purged_to, run.totals, throttle.spent_bytes)
 
     def _run(
         self, before_segment: Callable[[], object], order: Order | None, retention: Retention
@@ -185,8 +185,8 @@ class Compactor:
         if plan is None:
             return None
         remove_attempts(self._disk, self._directory)
-        pacer = Pacer(context.settings.bytes_s, context.clock, self._stop)
-        rewriter = SegmentRewriter(context.log, self._disk, self._keys, context.clock, pacer)
+        throttle = Throttle(context.settings.bytes_s, context.clock, self._stop)
+        rewriter = SegmentRewriter(context.log, self._disk, self._keys, context.clock, throttle)
         ready = segments[: plan.ready]
         run = Pass(context, plan, ready, self._key_bytes, rewriter, before_segment)
         is_complete = False
@@ -200,4 +200,4 @@ class Compactor:
             pass
         finally:
             rewriter.close()
-        return CompactionReport(is_complete, run.cleaned_to, run.totals, pacer.spent_bytes)
+        return CompactionReport(is_complete, run.cleaned_to, run.totals, throttle.spent_bytes)

@@ -18,7 +18,6 @@ from quorumlog.log.cleaning.record_filter import with_gaps
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.log import Log
-from quorumlog.log.pacer import Pacer
 from quorumlog.log.reading.reader import Range, read_batches
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
@@ -27,6 +26,7 @@ from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import Entry
+from quorumlog.log.throttle import Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock, Disk
@@ -42,7 +42,7 @@ _INDEX_INTERVAL_BYTES: Final = 32 * 1024
 
 
 class SegmentRewriter:
-    """Reads and writes segments of one log at the rate of ``pacer``."""
+    """Reads and writes segments of one log at the rate of ``throttle``."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class SegmentRewriter:
         disk: Disk,
         keys: "KeyRing | None",
         clock: Clock,
-        pacer: Pacer,
+        throttle: Throttle,
     ) -> None:
         """New segments are encrypted with the active key of ``keys``. None: they are not
         encrypted."""
@@ -59,7 +59,7 @@ class SegmentRewriter:
         self._keys = keys
         self._files = SegmentFiles(disk, 1, _INDEX_INTERVAL_BYTES, keys)
         self._clock = clock
-        self._pacer = pacer
+        self._throttle = throttle
 
     def close(self) -> None:
         """Close the segment that was read last."""
@@ -86,7 +86,7 @@ class SegmentRewriter:
                     header = batch.header
                     _check_place(info, index, offset, header.base_offset)
                     index, offset = header.next_index, header.next_offset
-                    self._pacer.spend(batch.size_bytes)
+                    self._throttle.spend(batch.size_bytes)
                     yield batch
         _check_place(info, info.next_index, info.next_offset, offset)
 
@@ -121,7 +121,7 @@ class SegmentRewriter:
         """
         cipher, header = SegmentCipher.create(self._keys, self._header_for(old))
         file = CompactedFile(
-            self._disk, parent_of(old[0].path), header, old[-1].next_index, self._pacer
+            self._disk, parent_of(old[0].path), header, old[-1].next_index, self._throttle
         )
         try:
             term = header.prev_term

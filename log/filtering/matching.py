@@ -38,7 +38,7 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import decompress, inflate, shrink_like
-from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.types import Buffer, Offset
@@ -152,7 +152,7 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
         are_all_in_time = wanted.includes(*bounds)
     if are_all_in_time and wanted.key is None and wanted.contains is None:
         return [batch]
-    body = at_once(inflate(batch.body, header.codec, Work()))
+    body = at_once(inflate(batch.body, header.codec, WorkMeter()))
     if lacks_bytes(body, wanted):
         return []
     if header.codec & CODEC_KAFKA:

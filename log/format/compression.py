@@ -45,7 +45,7 @@ from quorumlog.log.format.batch import (
     Draft,
     verified_header,
 )
-from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.format.libraries import NAMES, UNCOMPRESSED, ZSTD, is_available, zstd_library
 from quorumlog.types import Buffer
 
@@ -141,7 +141,7 @@ def shrink(body: bytes, level: int = DEFAULT_LEVEL) -> tuple[bytes, int]:
     return body, CODEC_NONE
 
 
-def pack(plain: bytes, method: int, work: Work) -> Generator[None, None, tuple[bytes, int]]:
+def pack(plain: bytes, method: int, work: WorkMeter) -> Generator[None, None, tuple[bytes, int]]:
     """As :func:`shrink`, with any method and with pauses. The result needs feature level 0.4."""
     from quorumlog.log.format.kafka import compression
 
@@ -156,14 +156,14 @@ def shrink_like(plain: bytes, codec: int, level: int = DEFAULT_LEVEL) -> tuple[b
     the readers of the batch may have no other. ``level`` applies only to ``CODEC_ZSTD``."""
     if codec == CODEC_ZSTD:
         return shrink(plain, level)
-    return at_once(pack(plain, method_of(codec), Work()))
+    return at_once(pack(plain, method_of(codec), WorkMeter()))
 
 
 def with_method(draft: Draft, name: str) -> Draft:
     """Return ``draft`` compressed with the method ``name``, unless that makes it larger. The result
     needs feature level 0.4. Errors as :func:`decompress`."""
     plain = bytes(decompress(draft.body, draft.codec))
-    body, codec = at_once(pack(plain, NAMES.index(name), Work()))
+    body, codec = at_once(pack(plain, NAMES.index(name), WorkMeter()))
     return replace(draft, body=body, body_crc=crc32c(body), codec=codec)
 
 
@@ -182,11 +182,11 @@ def decompress(body: Buffer, codec: int, limit_bytes: int = MAX_BODY_BYTES) -> B
         return body
     if codec == CODEC_ZSTD:
         return _from_frame(body, limit_bytes)
-    return at_once(plain_in_steps(body, codec, Work(), limit_bytes))
+    return at_once(plain_in_steps(body, codec, WorkMeter(), limit_bytes))
 
 
 def plain_in_steps(
-    body: Buffer, codec: int, work: Work, limit_bytes: int = MAX_BODY_BYTES
+    body: Buffer, codec: int, work: WorkMeter, limit_bytes: int = MAX_BODY_BYTES
 ) -> Generator[None, None, bytes]:
     """As :func:`decompress`, but yields whenever ``work`` says that other tasks should run."""
     data = yield from inflate(body, codec, work, limit_bytes)
@@ -202,7 +202,7 @@ def plain_in_steps(
 
 
 def inflate(
-    body: Buffer, codec: int, work: Work, limit_bytes: int = MAX_BODY_BYTES
+    body: Buffer, codec: int, work: WorkMeter, limit_bytes: int = MAX_BODY_BYTES
 ) -> Generator[None, None, bytes]:
     """Only undo the compression: the result is a plain body, or Kafka's records. Errors as
     :func:`decompress`."""
@@ -228,7 +228,7 @@ def _kafka_modules() -> tuple[ModuleType, ModuleType, ModuleType]:
     return compression, layout, translation
 
 
-def for_any_reader(batch: Batch, work: Work) -> Generator[None, None, Batch]:
+def for_any_reader(batch: Batch, work: WorkMeter) -> Generator[None, None, Batch]:
     """Return ``batch`` with a codec that every release reads. Its checksum must have been verified,
     because the result gets a new one. Errors as :func:`decompress`."""
     if batch.header.codec <= CODEC_ZSTD:
@@ -285,7 +285,7 @@ def _plain_size(batch: Batch) -> int:
     """Return the size of the body after decompression. Unless the body states its size, it is
     decompressed to find out."""
     size_bytes = stated_size(batch.body) if batch.header.codec == CODEC_ZSTD else None
-    return size_bytes or len(at_once(inflate(batch.body, batch.header.codec, Work())))
+    return size_bytes or len(at_once(inflate(batch.body, batch.header.codec, WorkMeter())))
 
 
 def stated_size(frame: Buffer) -> int | None:

@@ -42,7 +42,6 @@ from quorumlog.log.inspection.repair_plan import Copies, plan_repair
 from quorumlog.log.inspection.survey import SafeReader
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.opening.interrupted_operations import finish_interrupted, replace_segments
-from quorumlog.log.pacer import Pacer
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.index_files import build_index, remove_time_index, seal_of, write_index
@@ -50,6 +49,7 @@ from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.mark import MARKS_END, MarkPages
 from quorumlog.log.segments.paths import compacted_name, first_index_of, index_path_of, segment_name
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.throttle import Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.ports import Clock, Disk
 
@@ -167,7 +167,7 @@ class LogRepair:
         self._directory = directory
         self._clock = clock
         self._ring = ring
-        self._pacer = Pacer(_NO_LIMIT_BYTES_S, clock, Event())
+        self._throttle = Throttle(_NO_LIMIT_BYTES_S, clock, Event())
 
     def repair_segments(self, copies: Copies | None = None) -> None:
         """Plan and carry out actions until none is left, and add them to the report."""
@@ -309,7 +309,7 @@ class LogRepair:
         if self._disk.exists(f"{self._directory}/{name}"):
             # The file has no header. A complete one would already have been put in place.
             self._disk.remove(f"{self._directory}/{name}")
-        made = CompactedFile(self._disk, self._directory, header, next_index, self._pacer)
+        made = CompactedFile(self._disk, self._directory, header, next_index, self._throttle)
         try:
             for batch in self._batches(action):
                 made.append(batch)

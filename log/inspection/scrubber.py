@@ -17,8 +17,8 @@ from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
 from quorumlog.log.inspection.examined import Task
 from quorumlog.log.inspection.inventory import SegmentFile
-from quorumlog.log.pacer import MIN_BYTES_S, Pacer, Stopped, StopSignal
 from quorumlog.log.segments.paths import first_indexes_of, parent_of, segment_name
+from quorumlog.log.throttle import MIN_BYTES_S, Stopped, StopSignal, Throttle
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.logger import get_logger
@@ -100,14 +100,14 @@ class Scrubber:
         clock: Clock,
         stop: StopSignal,
         *,
-        bytes_s: int | Pacer,
+        bytes_s: int | Throttle,
         pause_s: float = DEFAULT_PAUSE_S,
         on_finding: Callable[[Finding], None] = log_finding,
     ) -> None:
         """
         Args:
             stop: a signal that ends :meth:`run`, after at most one read of 1 MiB.
-            bytes_s: the most bytes to read per second (4 KiB or more). Or a pacer, if several
+            bytes_s: the most bytes to read per second (4 KiB or more). Or a throttle, if several
                 scrubbers of one thread share a rate.
             pause_s: seconds between two passes.
             on_finding: called once for each finding, in the thread that runs the scrubber.
@@ -123,7 +123,7 @@ class Scrubber:
         self._log = log
         self._disk = disk
         self._stop = stop
-        self._pacer = Pacer(bytes_s, clock, stop) if isinstance(bytes_s, int) else bytes_s
+        self._throttle = Throttle(bytes_s, clock, stop) if isinstance(bytes_s, int) else bytes_s
         self._pause_s = pause_s
         self._on_finding = on_finding
         self._reported: set[Finding] = set()
@@ -266,7 +266,7 @@ class Scrubber:
 
     def _spend(self, size_bytes: int) -> None:
         self.bytes_read += size_bytes
-        self._pacer.spend(size_bytes)
+        self._throttle.spend(size_bytes)
 
     def _report(self, finding: Finding) -> None:
         if finding in self._reported:

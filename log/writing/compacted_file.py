@@ -10,11 +10,11 @@ from typing import Final
 
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.pacer import Pacer
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import compacted_name, compacted_range_of
 from quorumlog.log.segments.segment import DATA_START, reserve_segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.throttle import Throttle
 from quorumlog.ports import Disk
 from quorumlog.types import Index
 
@@ -30,7 +30,12 @@ class CompactedFile:
     """
 
     def __init__(
-        self, disk: Disk, directory: str, header: SegmentHeader, next_index: Index, pacer: Pacer
+        self,
+        disk: Disk,
+        directory: str,
+        header: SegmentHeader,
+        next_index: Index,
+        throttle: Throttle,
     ) -> None:
         """Create the file for the batches ``[header.first_index, next_index)``. It must not exist.
 
@@ -42,7 +47,7 @@ class CompactedFile:
         self._disk = disk
         self._directory = directory
         self._header = header
-        self._pacer = pacer
+        self._throttle = throttle
         self._buffer = bytearray()
         try:
             self._file = reserve_segment(disk, self.path)
@@ -96,7 +101,7 @@ class CompactedFile:
 
     def _write(self) -> None:
         size_bytes = len(self._buffer)
-        self._pacer.spend(size_bytes)
+        self._throttle.spend(size_bytes)
         self._file.write_at(self.end, [self._buffer])
         self.end += size_bytes
         self._buffer = bytearray()

@@ -18,7 +18,6 @@ from typing import Final
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, BatchHeader
-from quorumlog.log.pacer import Pacer, StopSignal
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import (
@@ -32,6 +31,7 @@ from quorumlog.log.segments.paths import (
 from quorumlog.log.segments.segment import header_before
 from quorumlog.log.segments.segment_files import first_batch_header
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.throttle import StopSignal, Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index
@@ -107,7 +107,7 @@ class SegmentRepair:
             parent_of(damaged.path),
             header,
             damaged.next_index,
-            Pacer(_UNPACED, clock, stop),
+            Throttle(_UNPACED, clock, stop),
         )
 
     @property

@@ -30,7 +30,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
-from quorumlog.log.pacer import Stopped
+from quorumlog.log.throttle import Stopped
 from quorumlog.log.writing.segment_repair import DamagedSegment, SegmentRepair, find_damaged
 from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES

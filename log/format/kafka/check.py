@@ -20,7 +20,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from quorumlog.log.format.kafka.layout import NULL, BodyFields
-from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
+from quorumlog.log.format.kafka.work import HEADER, RECORD, WorkMeter
 from quorumlog.log.format.record_cut import MAX_TIME_BYTES, Unusual
 from quorumlog.runtime.varints import read_varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS
@@ -49,7 +49,7 @@ _SECOND_BYTE: Final = [(byte << 7) - 0x80 for byte in range(0x80)]
 
 
 def check(
-    data: bytes, fields: BodyFields, max_record_bytes: int, max_batch_bytes: int, work: Work
+    data: bytes, fields: BodyFields, max_record_bytes: int, max_batch_bytes: int, work: WorkMeter
 ) -> Generator[None, None, tuple[int, int]]:
     """Check ``data``, the decompressed records of the batch with ``fields``, and return their
     smallest and their largest time. Raises Unusual."""

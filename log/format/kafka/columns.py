@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.compression import UNCOMPRESSED_KAFKA, inflate
 from quorumlog.log.format.kafka.layout import FIELDS, NULL, fields_of
-from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.runtime.varints import read_varint
 from quorumlog.types import NO_HEADERS, Buffer
 
@@ -46,7 +46,7 @@ def add_records(columns: KafkaColumns, body: Buffer, codec: int, record_count: i
     if codec in UNCOMPRESSED_KAFKA:
         data, at = bytes(body), FIELDS.size
     else:
-        data, at = at_once(inflate(body, codec, Work())), 0
+        data, at = at_once(inflate(body, codec, WorkMeter())), 0
     try:
         end = _decode(columns, data, at, count, base_time_ms)
     except (IndexError, UnicodeDecodeError) as error:

@@ -19,7 +19,7 @@ from typing import Final
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord
 from quorumlog.log.format.kafka.layout import FIELDS
-from quorumlog.log.format.kafka.work import Work
+from quorumlog.log.format.kafka.work import WorkMeter
 from quorumlog.log.format.libraries import (
     GZIP,
     LZ4,
@@ -93,7 +93,7 @@ _BLOCK_COST: Final = 3_000
 snappy."""
 
 
-def compress(plain: bytes, method: int, work: Work) -> Generator[None, None, bytes]:
+def compress(plain: bytes, method: int, work: WorkMeter) -> Generator[None, None, bytes]:
     """Compress in a form that all of Kafka's clients read. Raises CodecUnavailable."""
     if method == UNCOMPRESSED:
         return plain
@@ -107,7 +107,7 @@ def compress(plain: bytes, method: int, work: Work) -> Generator[None, None, byt
 
 
 def decompress(
-    data: Buffer, method: int, limit_bytes: int, work: Work
+    data: Buffer, method: int, limit_bytes: int, work: WorkMeter
 ) -> Generator[None, None, bytes]:
     """Return the plain bytes of ``data``.
 
@@ -258,7 +258,7 @@ def _compressed_parts(plain: bytes, method: int) -> Iterator[bytes]:
         yield bytes(cramjam_library("zstd").zstd.compress(plain, _ZSTD_LEVEL))
 
 
-def _zstd_frames(data: bytes, limit_bytes: int, work: Work) -> Generator[None, None, bytes]:
+def _zstd_frames(data: bytes, limit_bytes: int, work: WorkMeter) -> Generator[None, None, bytes]:
     """Decompress zstd without cramjam. As there, ``data`` may have several frames."""
     zstd = zstd_library()
     plain = bytearray()
@@ -279,7 +279,7 @@ def _zstd_frames(data: bytes, limit_bytes: int, work: Work) -> Generator[None, N
     return bytes(plain)
 
 
-def _gzip(data: bytes, limit_bytes: int, work: Work) -> Generator[None, None, bytes]:
+def _gzip(data: bytes, limit_bytes: int, work: WorkMeter) -> Generator[None, None, bytes]:
     stream = zlib.decompressobj(_GZIP_WINDOW)
     parts, room_bytes, at = [], limit_bytes, 0
     while not stream.eof:
@@ -306,7 +306,7 @@ def _gzip(data: bytes, limit_bytes: int, work: Work) -> Generator[None, None, by
 
 
 def _xerial(
-    cramjam: ModuleType, data: bytes, limit_bytes: int, work: Work
+    cramjam: ModuleType, data: bytes, limit_bytes: int, work: WorkMeter
 ) -> Generator[None, None, bytes]:
     """The framing of snappy-java: a header, then raw blocks that each follow their length."""
     plain, at = bytearray(), len(_XERIAL_HEADER)

@@ -12,8 +12,8 @@ one. So ``>> 1`` gives a length, and the lowest bit shows an invalid one.
 The result passes ``Limits.checked`` with the same limits, so the caller need not parse it again.
 
 The functions are generators that yield no values. Each ``yield`` is a pause in which the caller can
-let other tasks run, and the result is the generator's return value. ``Work`` and ``done`` add up
-the estimated cost of the steps, for a pause after each ``SLICE`` of about 1 ms.
+let other tasks run, and the result is the generator's return value. ``WorkMeter`` and ``done`` add
+up the estimated cost of the steps, for a pause after each ``SLICE`` of about 1 ms.
 """
 
 from collections.abc import Generator
@@ -23,7 +23,7 @@ from quorumlog.errors import RecordTooLarge
 from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord, InvalidTimestamp
 from quorumlog.log.format.kafka.layout import NULL, BodyFields
-from quorumlog.log.format.kafka.work import HEADER, RECORD, SLICE, Work
+from quorumlog.log.format.kafka.work import HEADER, RECORD, SLICE, WorkMeter
 from quorumlog.log.format.record_cut import MAX_TIME_BYTES
 from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
@@ -47,7 +47,7 @@ def translate(
     fields: BodyFields,
     max_record_bytes: int,
     max_batch_bytes: int,
-    work: Work,
+    work: WorkMeter,
     times: range | None = ALL_TIMES,
 ) -> Generator[None, None, bytes]:
     """Return our body for ``data``, the decompressed records of the batch with ``fields``.
@@ -78,7 +78,7 @@ def _translated(
     times: range | None,
     max_record_bytes: int,
     max_batch_bytes: int,
-    work: Work,
+    work: WorkMeter,
 ) -> Generator[None, None, bytes]:
     """Return our body for the ``count`` records in ``data``. Raises IndexError if ``data`` ends
     early.
@@ -208,7 +208,7 @@ def _time_field(base_time_ms: int, delta: int, times: range | None) -> bytes:
     return _TIME_TAG + zigzag(time_ms)
 
 
-def _headers(data: bytes, work: Work) -> Generator[None, None, tuple[bytes, int]]:
+def _headers(data: bytes, work: WorkMeter) -> Generator[None, None, tuple[bytes, int]]:
     """Translate ``data``, the headers at the end of a record. Returns their fields, and the size of
     their names and values."""
     count, at = read_varint(data, 0)

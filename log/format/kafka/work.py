@@ -19,7 +19,7 @@ BATCH: Final = 10_000
 """The length of a slice, and the costs of one record, one header and one batch."""
 
 
-class Work:
+class WorkMeter:
     """The cost of a translation since it has last yielded.
 
     Loops over records keep ``done`` in a local variable, because a call for each is slow.

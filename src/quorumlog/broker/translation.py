@@ -20,8 +20,7 @@ from quorumlog.log.format.batch import (
     decode_header,
 )
 from quorumlog.log.format.compression import plain_head, plain_in_steps
-from quorumlog.log.format.kafka.work import BATCH
-from quorumlog.log.format.kafka.work import Work as KafkaWork
+from quorumlog.log.format.kafka.work import BATCH, WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES
 from quorumlog.partition.values import Fetch
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -60,7 +59,7 @@ async def translated(fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
     if not needs_translation(fetch, methods):
         return fetch
     data = memoryview(fetch.data)
-    work = KafkaWork()
+    work = WorkMeter()
     parts: list[Buffer] = []
     at = size_bytes = 0
     next_offset = fetch.next_offset
@@ -90,7 +89,7 @@ def _can_read(codec: int, methods: int) -> bool:
     return codec <= CODEC_ZSTD or bool(methods >> (codec & METHOD_MASK) & 1)
 
 
-async def _in_steps(body: Buffer, codec: int, work: KafkaWork) -> bytes:
+async def _in_steps(body: Buffer, codec: int, work: WorkMeter) -> bytes:
     if work.ends_slice(BATCH):
         await defer_if_long(Work.READ)
     steps = plain_in_steps(body, codec, work)

@@ -31,7 +31,7 @@ _POLL_S: Final = 1.0
 
 
 class Stop:
-    """Tells a thread to end. Implements :class:`quorumlog.log.pacer.StopSignal`.
+    """Tells a thread to end. Implements :class:`quorumlog.log.throttle.StopSignal`.
 
     This is not a ``threading.Event``, because an Event can stay locked when Ctrl-C interrupts its
     ``set``.

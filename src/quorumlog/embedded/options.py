@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
-from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.log.throttle import MIN_BYTES_S
 from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, convert_fields
 

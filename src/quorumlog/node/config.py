@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.errors import ConfigError
-from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.log.throttle import MIN_BYTES_S
 from quorumlog.metadata.levels import LEVELS
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of

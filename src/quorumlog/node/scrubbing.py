@@ -17,7 +17,7 @@ from quorumlog.log.inspection.scrubber import (
     Scrubber,
     log_finding,
 )
-from quorumlog.log.pacer import Pacer, Stopped
+from quorumlog.log.throttle import Stopped, Throttle
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
@@ -72,7 +72,7 @@ class Scrubbing:
         self._disk = disk
         self._clock = clock
         self._stop = Event()
-        self._pacer = Pacer(bytes_s, clock, self._stop)
+        self._throttle = Throttle(bytes_s, clock, self._stop)
         self._pause_s = pause_s
         self._on_damage = on_damage
         self._progress: dict[RaftGroupId, _ScrubPass] = {}
@@ -119,7 +119,7 @@ class Scrubbing:
             self._disk,
             self._clock,
             self._stop,
-            bytes_s=self._pacer,
+            bytes_s=self._throttle,
             on_finding=partial(log_finding, group=group),
         )
 

@@ -30,7 +30,7 @@ from quorumlog.outbox.database import Database, describe
 from quorumlog.outbox.django_engine import DjangoConnection, engine_of
 from quorumlog.outbox.outbox import Outbox
 from quorumlog.outbox.rows import Rows
-from quorumlog.outbox.work import Work
+from quorumlog.outbox.work import RelayRun
 from quorumlog.protocol.names import OUTBOX_TABLE
 from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
 from quorumlog.runtime import checks
@@ -144,7 +144,7 @@ class AsyncRelay:
                 _log.warning("outbox_relay_interrupted", outbox=self._name, error=describe(error))
                 await asyncio.sleep(_RETRY_S)
 
-    async def _work_under_lock(self, work: Work) -> None:
+    async def _work_under_lock(self, work: RelayRun) -> None:
         holder = f"{socket.gethostname()}, process {os.getpid()}"
         held = await work.table.lock(_LOCK, ttl_s=self._ttl_s, value=holder).acquire()
         try:
@@ -176,7 +176,7 @@ class AsyncRelay:
                 return appended
 
     @asynccontextmanager
-    async def _work(self, database: Database) -> AsyncIterator[Work]:
+    async def _work(self, database: Database) -> AsyncIterator[RelayRun]:
         """Read the outbox's identity, open its table in the cluster, and yield the work on both."""
         rows = Rows(self._outbox, database)
         try:
@@ -186,7 +186,7 @@ class AsyncRelay:
         table = self._client.table(f"{OUTBOX_TABLE}{identity}")
         # Created here, so that an error of the table is not taken for that of a row.
         await table._port.open()
-        work = Work(self._name, rows, identity, table)
+        work = RelayRun(self._name, rows, identity, table)
         try:
             yield work
         finally:

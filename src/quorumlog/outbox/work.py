@@ -17,9 +17,9 @@ to do with the marker. If its topic or partition may accept it later, the row *w
 (:mod:`.waiting`). Otherwise it is *refused*, and stays until the program retries or discards it.
 
 An *outbox* is an SQL table, into which a program inserts records as a part of its own transactions.
-A *relay* runs in a client, and creates one :class:`Work` at each start. It calls ``step`` for ever,
-with a pause after each False, or it calls ``drain``. The *identity* is stored with the SQL tables,
-and names the outbox's table in the cluster.
+A *relay* runs in a client, and creates one :class:`RelayRun` at each start. It calls ``step`` for
+ever, with a pause after each False, or it calls ``drain``. The *identity* is stored with the SQL
+tables, and names the outbox's table in the cluster.
 """
 
 import asyncio
@@ -54,12 +54,12 @@ _MARKER_ROWS: Final = 900
 still fits beside that."""
 
 
-class Work:
+class RelayRun:
     """The state of a relay from one start to its next error, and the steps that it takes.
 
     Attributes:
         is_current: False after the SQL tables were created again. They have another marker then,
-            so the relay continues with a new ``Work``.
+            so the relay continues with a new ``RelayRun``.
     """
 
     def __init__(self, name: str, rows: Rows, identity: str, table: AsyncTable) -> None:

@@ -38,7 +38,7 @@ from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
-from quorumlog.log.pacer import Stopped
+from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.partition.key_pages import KeyPages, KnownPage

@@ -13,9 +13,9 @@ from quorumlog.log.inspection.examined import Examined, Progress, Task
 from quorumlog.log.inspection.scrubber import Scrubber
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.log import Log
-from quorumlog.log.pacer import Stopped
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.throttle import Stopped
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, FixedClock, append, content, open_log
 from support.events import logged

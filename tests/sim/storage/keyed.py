@@ -10,7 +10,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import SPARSE, Batch, Draft, Kind
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.log import Log
-from quorumlog.log.pacer import StopSignal
+from quorumlog.log.throttle import StopSignal
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Record, RecordData
 from sim.storage.batches import DIRECTORY

@@ -39,7 +39,7 @@ from quorumlog.log.format.kafka.errors import InvalidTimestamp as InvalidTimesta
 from quorumlog.log.format.kafka.errors import OldFormat as OldFormat
 from quorumlog.log.format.kafka.layout import BodyFields
 from quorumlog.log.format.kafka.translation import translate
-from quorumlog.log.format.kafka.work import Work
+from quorumlog.log.format.kafka.work import WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
 from quorumlog.log.format.record_cut import Unusual
 from quorumlog.metadata.levels import LEVEL_0_4
@@ -118,7 +118,7 @@ def draft_of(
     body = bytes(records[layout.PREFIX.size :])
     sent = layout.fields_of(body)
     _check_fields(sent)
-    work = Work()
+    work = WorkMeter()
     sent_method = sent.attributes & METHOD_MASK
     method = sent_method if form.method is None else form.method
     data = body[layout.FIELDS.size :]
@@ -163,7 +163,7 @@ def _translated(
     record_bytes: int,
     batch_bytes: int,
     rules: BatchRules,
-    work: Work,
+    work: WorkMeter,
 ) -> Generator[None, None, bytes]:
     """As :func:`translate`, with errors that say how the topic's settings of sizes apply."""
     try:

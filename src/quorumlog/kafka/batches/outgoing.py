@@ -18,7 +18,7 @@ The *deltas* of a stored batch are the offsets of its records, counted from its 
 have gaps after compaction.
 
 A large batch would block the event loop. So :func:`translate` and its helpers are generators: they
-add up estimated costs in a ``Work``, and yield nothing after each ``SLICE``. The caller lets
+add up estimated costs in a ``WorkMeter``, and yield nothing after each ``SLICE``. The caller lets
 other tasks run there (``in_steps``), and takes the return value as the result.
 """
 
@@ -46,7 +46,7 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import inflate, method_of, plain_in_steps
 from quorumlog.log.format.kafka import compression, layout
-from quorumlog.log.format.kafka.work import BATCH, HEADER, RECORD, SLICE, Work
+from quorumlog.log.format.kafka.work import BATCH, HEADER, RECORD, SLICE, WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
 from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
 from quorumlog.log.format.records import parse_body, plain_body, time_of
@@ -110,7 +110,7 @@ def translate(
     """
     view = memoryview(data)
     parts: list[Buffer] = []
-    work = Work()
+    work = WorkMeter()
     runs = Runs(data, takes_zstd, work) if len(view) >= MIN_RUN_BYTES else None
     next_at = 0
     while next_at < len(view) and (max_bytes >= layout.HEADER_SIZE or not parts):
@@ -196,7 +196,12 @@ def marker(offset: int) -> bytes:
 
 
 def _convert(
-    header: BatchHeader, body: Buffer, offset: int, log_start: int, takes_zstd: bool, work: Work
+    header: BatchHeader,
+    body: Buffer,
+    offset: int,
+    log_start: int,
+    takes_zstd: bool,
+    work: WorkMeter,
 ) -> Generator[None, None, tuple[bytes, int]]:
     """Return the Kafka batch for a stored one that cannot be sent as it is, and its end. The batch
     is empty if no record from ``offset`` on remains."""
@@ -223,7 +228,9 @@ def _convert(
     return batch, offsets.stop
 
 
-def _uncompressed(header: BatchHeader, body: Buffer, work: Work) -> Generator[None, None, bytes]:
+def _uncompressed(
+    header: BatchHeader, body: Buffer, work: WorkMeter
+) -> Generator[None, None, bytes]:
     """Return the batch with Kafka's ``body``, without its compression."""
     fields = layout.fields_of(body)
     records = yield from inflate(body, header.codec, work)
@@ -264,7 +271,12 @@ def _batch(
 
 
 def _records(
-    header: BatchHeader, data: bytes, deltas: Sequence[int], offsets: range, method: int, work: Work
+    header: BatchHeader,
+    data: bytes,
+    deltas: Sequence[int],
+    offsets: range,
+    method: int,
+    work: WorkMeter,
 ) -> Generator[None, None, bytes]:
     """Return the Kafka batch with the records at ``offsets`` of one stored batch, compressed with
     ``method``.
@@ -369,7 +381,7 @@ def _records(
     return _batch(offsets.start, offsets.stop, header.term, attributes, times, count, chunks)
 
 
-def _headers(record: Record, work: Work) -> Generator[None, None, bytes]:
+def _headers(record: Record, work: WorkMeter) -> Generator[None, None, bytes]:
     """Return the headers of ``record`` in Kafka's encoding, after their number."""
     items = record.headers
     encoded = bytearray(_ZIGZAG[len(items)])

@@ -36,7 +36,7 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, are_portable_bodies
-from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
+from quorumlog.log.format.kafka.work import HEADER, RECORD, WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, ZSTD
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import parse_body
@@ -112,7 +112,7 @@ class Runs:
 
     __slots__ = ("_data", "_kafka_shapes", "_max_batches", "_work", "search_from")
 
-    def __init__(self, data: Buffer, takes_zstd: bool, work: Work) -> None:
+    def __init__(self, data: Buffer, takes_zstd: bool, work: WorkMeter) -> None:
         self.search_from = 0
         self._data = data
         self._kafka_shapes = _KAFKA if takes_zstd else _KAFKA_WITHOUT_ZSTD
@@ -143,7 +143,7 @@ class Runs:
         return None
 
 
-def _translate(run: Run, is_native: bool, work: Work) -> bytes:
+def _translate(run: Run, is_native: bool, work: WorkMeter) -> bytes:
     """Return the Kafka batches for a run. The result is empty if a batch is unusual, or the run is
     too much work."""
     count, bodies, lengths = len(run.heads), run.bodies, run.lengths
@@ -176,7 +176,7 @@ def _are_portable(run: Run) -> bool:
     return are_portable_bodies(run.bodies)
 
 
-def _kafka_bodies(run: Run, work: Work) -> list[bytes]:
+def _kafka_bodies(run: Run, work: WorkMeter) -> list[bytes]:
     """Translate the bodies of native batches. The result is empty as for :func:`_translate`."""
     counts = run.counts
     total = sum(counts)
@@ -198,7 +198,9 @@ def _kafka_bodies(run: Run, work: Work) -> list[bytes]:
     return results
 
 
-def _decode(body: bytes, count: int, work: Work) -> tuple[list[bytes], Sequence[int | None]] | None:
+def _decode(
+    body: bytes, count: int, work: WorkMeter
+) -> tuple[list[bytes], Sequence[int | None]] | None:
     """The tails of the ``count`` records in a plain body, and their event times, or no times if no
     record has one. None: the body is invalid, or has too many headers or a time out of range."""
     try:

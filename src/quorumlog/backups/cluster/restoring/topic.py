@@ -39,7 +39,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
 from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches, join_batches
 from quorumlog.log.format.compression import for_any_reader
-from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.log.format.kafka.work import WorkMeter, at_once
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.metadata.growth import count_machines, with_target
 from quorumlog.metadata.levels import LEVEL_0_4
@@ -286,7 +286,7 @@ def _for_cluster(calls: ClusterCalls, batch: Batch) -> Batch:
     """Return ``batch`` as the running cluster may store it. Below feature level 0.4, that excludes
     the codecs of that level."""
     if not calls.metadata.has_level(LEVEL_0_4):
-        batch = at_once(for_any_reader(batch, Work()))
+        batch = at_once(for_any_reader(batch, WorkMeter()))
     return _without_producer(batch)
 
 

@@ -25,7 +25,7 @@ class Stopped(Exception):
     """The signal is set, so the work ends at this point."""
 
 
-class Pacer:
+class Throttle:
     """Limits input and output together to ``bytes_s`` bytes per second."""
 
     def __init__(self, bytes_s: int, clock: Clock, stop: StopSignal) -> None:
