@@ -9,4 +9,5 @@ In reading order:
 - ``recognition.py`` judges whether a node has the cluster's bucket, and ``identity.py`` collects
   the verdicts of all nodes.
 - ``object_check.py`` looks for lost objects.
+- ``registry.py`` has the bucket's lists of nodes and partitions.
 """
