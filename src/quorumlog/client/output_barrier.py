@@ -19,6 +19,9 @@ from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
 from quorumlog.program_warnings import warn_of_loss
 
+BRIEF_WAIT_S: Final = 5.0
+"""Longer than a failover."""
+
 MAX_UNCOUNTED: Final = 10_000
 """With more failed futures than this, the oldest is counted without waiting for the program."""
 
@@ -180,6 +183,7 @@ class OutputBarrier(ClientLosses):
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""
         self._close_deadline_s: float | None = None
+        self._overdue: dict[OpenProducer, list[asyncio.Future[None]]] = {}
 
     def note_flushed(self, producer: OpenProducer) -> None:
         super().note_flushed(producer)
@@ -196,6 +200,20 @@ class OutputBarrier(ClientLosses):
         pending = [each for producer in list(self.producers) for each in producer._send_now()]
         if pending:
             await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers
+
+    async def wait_briefly(self) -> None:
+        """Send all accepted records now, and wait up to ``BRIEF_WAIT_S`` for their outcomes. Later
+        calls skip a producer that took longer, until those records have ended."""
+        self._overdue = {
+            producer: futures
+            for producer, futures in self._overdue.items()
+            if not all(each.done() for each in futures)
+        }
+        sent = {it: it._send_now() for it in list(self.producers) if it not in self._overdue}
+        if pending := [each for futures in sent.values() for each in futures]:
+            _, late = await asyncio.wait(pending, timeout=BRIEF_WAIT_S)
+            if late:
+                self._overdue |= sent
 
     async def deliver_last(self) -> None:
         """Refuse further records, and wait for the accepted ones. All calls together take at most

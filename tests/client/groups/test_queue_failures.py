@@ -2,12 +2,13 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import copy_context
+from contextvars import Context, copy_context
 
 import pytest
 
 import quorumlog
 from quorumlog import AssignmentLost, Unavailable
+from quorumlog.client.output_barrier import BRIEF_WAIT_S
 from support.coordinators import on_nodes
 from support.group_members import fill, send
 
@@ -26,6 +27,43 @@ def test_a_job_fails_with_the_record_of_a_thread_that_has_its_context():
             queue.work(handle)
         producer.abort()
         assert client.group("q").describe().lag == 1
+
+
+@on_nodes(1)
+async def test_a_job_waits_for_records_that_were_produced_without_its_context(cluster, client):
+    async def produce():
+        return [await producer.submit(bytes(100_000)) for _ in range(40)]
+
+    async def handle(job):
+        outputs = await asyncio.create_task(produce(), context=Context())
+        await job.accept()
+        stored.extend(output.done() for output in outputs)
+        queue.stop()
+
+    stored = []
+    await fill(client, "in", 1, 1)
+    await fill(client, "out", 1)
+    async with client.queue("in", "q") as queue, client.producer("out") as producer:
+        await queue.work(handle)
+    assert stored == [True] * 40
+
+
+@on_nodes(1)
+async def test_a_stuck_producer_delays_only_the_first_job(cluster, client, monkeypatch):
+    async def handle(job):
+        await job.accept()
+        if job.offset == 9:
+            queue.stop()
+
+    await fill(client, "in", 1, 10)
+    producer, never = client.producer("in"), cluster.loop.create_future()
+    monkeypatch.setattr(producer, "_send_now", lambda: [never])
+    async with client.queue("in", "q") as queue:
+        start_s = cluster.loop.time()
+        await queue.work(handle)
+        assert BRIEF_WAIT_S <= cluster.loop.time() - start_s < 2 * BRIEF_WAIT_S
+    producer.abort()
+    assert (await client.group("q").describe()).lag == 0
 
 
 @on_nodes(1)

@@ -257,6 +257,9 @@ class Session:
             self._sending = None
 
     async def _send(self, call: Settlements) -> None:
+        if any(outcome is ACCEPTED for *_, outcome, _ in call.offsets):
+            # A handler's own thread pool produces without its context, like an unrelated thread.
+            await self.outputs.wait_briefly()
         for outputs in dict.fromkeys(outputs for *_, outputs in call.offsets):
             if outputs is not None and (loss := await outputs.first_loss()) is not None:
                 call.losses[outputs] = loss
