@@ -28,7 +28,7 @@ from quorumlog import (
     UnknownTopic,
     WrongExpectedVersion,
 )
-from quorumlog.client.direct_calls import DirectCalls, _Connection, _Patience
+from quorumlog.client.direct_calls import DirectSocket, _Connection, _Patience
 from quorumlog.eventstore import NewEvent
 from quorumlog.net import local_calls as calls
 from quorumlog.protocol.shared_directory import signature
@@ -59,7 +59,7 @@ def client(path):
 
 
 def direct_connection(client):
-    return client._client._nodes._connector._direct._connection
+    return client._client._nodes._connector._socket._connection
 
 
 def connect_directly(client):
@@ -126,7 +126,7 @@ async def test_a_thread_with_a_running_event_loop_can_use_the_client(client):
 
 def test_calls_use_the_event_loop_if_a_library_has_replaced_poll(path, monkeypatch):
     monkeypatch.setattr(select, "poll", partial(select.poll))
-    dials = counted(monkeypatch, DirectCalls, "_connect")
+    dials = counted(monkeypatch, DirectSocket, "_connect")
     with quorumlog.connect(path) as client:
         table = client.table("t")
         for value in (b"1", b"2", b"3"):
@@ -243,7 +243,7 @@ class ScriptedNode:
         self._own, self.socket = socket.socketpair()
         self._own.setblocking(False)
         self.wakes = []
-        self.calls = DirectCalls(self._dial, lambda: self.wakes.append(None), lambda: "the node")
+        self.calls = DirectSocket(self._dial, lambda: self.wakes.append(None), lambda: "the node")
 
     async def _dial(self):
         return self._own
@@ -252,7 +252,7 @@ class ScriptedNode:
 @pytest.fixture
 async def node():
     node = ScriptedNode()
-    node.calls.prepare(calls.Link())
+    node.calls.prepare()
     await asyncio.sleep(0)
     with node.socket:
         yield node

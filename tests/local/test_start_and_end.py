@@ -207,7 +207,7 @@ from quorumlog.runtime.loop_thread import LoopThread
 def tick():
     loop.call_later(0.3, tick)
 
-loop = LoopThread(shares_clock=False).loop
+loop = LoopThread().loop
 loop.call_soon_threadsafe(tick)
 libc = ctypes.CDLL(None)
 libc.__cxa_atexit(libc.sleep, ctypes.c_void_p(1), None)

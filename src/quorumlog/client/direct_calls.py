@@ -1,14 +1,12 @@
-"""Unary calls for which the calling thread writes to a socket and reads the response itself.
+"""Unary calls that a synchronous client makes from the calling thread, without a task.
 
-A blocking client normally hands each call to an event loop in another thread. For a ``file:``
-directory, a *direct call* saves these two switches between threads. If it cannot be made, the
-caller (``local_transport.py``) uses the event loop's connection instead.
+``LocalConnector`` tries such a *direct call* first, in one of two ways:
 
-Direct calls have their own connection, so an exception of a signal handler can damage nothing but
-that connection, which is then replaced (docs/design/embedded.md).
-
-The *node* is the process that serves the directory. :meth:`DirectCalls.call` runs in the thread of
-the program, and the other methods run in the event loop.
+- A node in this process gets the encoded request in its event loop (:class:`HandedCall`), so it
+  never runs where a signal handler could interrupt it.
+- A node in another process gets it through a socket that only direct calls use
+  (:class:`DirectSocket`). The exception of a signal handler can break nothing but that connection,
+  which is then replaced.
 """
 
 import asyncio
@@ -17,11 +15,20 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import BuiltinFunctionType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
-from quorumlog.runtime.calling_thread import Interruption
+from quorumlog.runtime.calling_thread import SIGNAL_CHECK_S, call_soon_if_open
+from quorumlog.runtime.latch import Latch
+from quorumlog.runtime.log_relay import guard_handlers
+
+if TYPE_CHECKING:
+    from quorumlog.client.local_transport import ClientLink
+
+Outcome = bytes | QuorumlogError | None
+"""The response or the error of a call. None: the node has not got the request, so the event loop
+can safely send it."""
 
 _WAKE_S: Final = 0.5
 """The node is woken after each such time without a response. Time limits count these periods, so
@@ -31,9 +38,60 @@ _READ_BYTES: Final = 65_536
 _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
-class DirectCalls:
+class HandedCall:
+    """One call on a connected link. There it takes the place of the future for the response."""
+
+    __slots__ = ("_ended", "_link", "_number", "_outcome", "_payload")
+
+    def __init__(self, link: "ClientLink", number: int, payload: bytes) -> None:
+        self._link = link
+        self._number = number
+        self._payload = payload
+        self._outcome: Outcome = None
+        self._ended = Latch()
+
+    def run(self, timeout_s: float) -> Outcome:
+        """Runs in the calling thread. The other methods run in the event loop."""
+        guard_handlers()
+        loop = self._link.loop
+        first_s = min(timeout_s / 2, SIGNAL_CHECK_S)
+        try:
+            call_soon_if_open(loop, self._send)
+            if not self._ended.wait(first_s):
+                # Only a slow call gets a timer. The loop starts it, so that a callback which blocks
+                # the loop does not put a request in doubt before it is sent.
+                call_soon_if_open(loop, self._expire_after, timeout_s - first_s)
+                # The link ends before its event loop, so a call that outlasts both was never sent.
+                while not self._ended.wait(SIGNAL_CHECK_S) and not loop.is_closed():
+                    pass
+            return self._outcome
+        finally:
+            if not self._ended.is_set:
+                call_soon_if_open(loop, self._link.cancel, self._number)
+
+    def _send(self) -> None:
+        link = self._link
+        if link.is_leaving or link.ended.is_set():
+            self.set_result(None)
+        else:
+            link.responses[self._number] = self
+            link.send(calls.UNARY, self._number, self._payload)
+
+    def _expire_after(self, delay_s: float) -> None:
+        if not self._ended.is_set:
+            self._link.loop.call_later(delay_s, self._link.expire, self._number)
+
+    def done(self) -> bool:
+        return self._ended.is_set
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        self._outcome = outcome
+        self._ended.set()
+
+
+class DirectSocket:
     """The connection for direct calls, which the event loop opens after a call has found none.
-    It implements ``DirectCaller`` (``local_transport.py``).
+    One calling thread at a time uses :meth:`call`. The other methods run in the event loop.
 
     Args:
         dial: returns a non-blocking socket on which the node has said that it is ready.
@@ -53,7 +111,7 @@ class DirectCalls:
         self._connection: _Connection | None = None
         self._dialing: asyncio.Task[None] | None = None
 
-    def call(self, number: int, payload: bytes, timeout_s: float) -> bytes | QuorumlogError | None:
+    def call(self, number: int, payload: bytes, timeout_s: float) -> Outcome:
         connection = self._connection
         if connection is None or not connection.is_idle:
             return None
@@ -62,16 +120,12 @@ class DirectCalls:
             return connection.exchange(number, request, _Patience(timeout_s, self._wake))
         except _OutOfTime:
             return OutcomeUnknown(f"{self._describe_node()} has not responded")
-        except QuorumlogError as error:
-            # The errors of the node are returned, so a signal handler has raised this one. It must
-            # not be taken for the outcome of the call.
-            raise Interruption(error) from None
         finally:
             if not connection.is_idle:
                 connection.shut_down(socket.SHUT_RDWR)  # so that the node cancels the call
 
-    def prepare(self, link: calls.Link) -> None:
-        """Begin to open a connection for later calls, which do not use ``link``."""
+    def prepare(self) -> None:
+        """Begin to open a connection for later calls."""
         # The `poll` of gevent works only in the thread that has created it, and eventlet has none.
         if not isinstance(getattr(select, "poll", None), BuiltinFunctionType):
             return
@@ -138,10 +192,8 @@ class _Connection:
         # Not earlier: a thread may still wait for the descriptor, and its number would be reused.
         self._socket.close()
 
-    def exchange(
-        self, number: int, request: bytes, patience: _Patience
-    ) -> bytes | QuorumlogError | None:
-        """As :meth:`DirectCalls.call`. Raises _OutOfTime."""
+    def exchange(self, number: int, request: bytes, patience: _Patience) -> Outcome:
+        """As :meth:`DirectSocket.call`. Raises _OutOfTime."""
         self.is_idle = False
         if not self._send(request, patience):
             return None
@@ -169,7 +221,7 @@ class _Connection:
             rest = memoryview(rest)[sent_bytes:]
             patience.wait(self._writable)
 
-    def _receive(self, number: int, patience: _Patience) -> bytes | QuorumlogError | None:
+    def _receive(self, number: int, patience: _Patience) -> Outcome:
         """Return None if the connection ends before the response."""
         while True:
             patience.wait(self._readable)

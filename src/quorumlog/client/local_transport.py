@@ -19,13 +19,14 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
+from quorumlog.client.direct_calls import DirectSocket, HandedCall, Outcome
 from quorumlog.client.transport import AddressedConnector, MessageT, Peeked, PeekKey, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
+from quorumlog.runtime.calling_thread import Interruption, call_soon_if_open, enter_loop, is_in_loop
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
@@ -58,6 +59,7 @@ class ClientLink(Link):
 
     def __init__(self) -> None:
         super().__init__()
+        self.loop = asyncio.get_running_loop()
         self.responses: dict[int, _Response] = {}
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the store"
@@ -130,31 +132,6 @@ class ClientLink(Link):
 _Attach = Callable[[ClientLink], Awaitable[None]]
 
 
-class DirectCaller(Protocol):
-    """Makes the unary calls that begin in the thread of a blocking caller, outside of the event
-    loop. Only :meth:`call` runs in that thread."""
-
-    def call(self, number: int, payload: bytes, timeout_s: float) -> bytes | QuorumlogError | None:
-        """Return the response or the error of a call. None: the node has not got the request.
-
-        After None, the caller can safely send the request in the event loop. ``number`` identifies
-        the call in the frames of its request and response. One thread at a time may call this.
-        """
-        ...
-
-    def prepare(self, link: ClientLink) -> None:
-        """Get ready for later calls, after one has returned None. ``link`` is connected."""
-        ...
-
-    async def leave(self) -> None:
-        """Return when the node knows that no further call follows."""
-        ...
-
-    def abort(self) -> None:
-        """Make no further call."""
-        ...
-
-
 class LocalConnector(AddressedConnector):
     """A ``Connector`` and its only ``Connection``, because all addresses lead to the same node.
 
@@ -163,18 +140,14 @@ class LocalConnector(AddressedConnector):
         attach: connects a link to the node, and returns when that connection has ended. It is
             called at the first call, and at the first one after each end. It must not refer to
             the connector, or a dropped client would stay connected.
-        direct: None if all calls are made in the event loop.
+        socket: carries the direct calls to a node in another process.
     """
 
-    def __init__(
-        self,
-        address: str,
-        attach: _Attach,
-        direct: DirectCaller | None = None,
-    ) -> None:
+    has_direct_calls = True
+
+    def __init__(self, address: str, attach: _Attach, socket: DirectSocket | None = None) -> None:
         self.address = address
-        self.has_direct_calls = direct is not None
-        self._direct = direct
+        self._socket = socket
         self._attach: _Attach | None = attach
         """None after ``close``, because it may refer to the data of a node in memory."""
         self._link: ClientLink | None = None
@@ -189,16 +162,17 @@ class LocalConnector(AddressedConnector):
     ) -> MessageT:
         call = next(self._numbers)
         payload = b"\0".join((method.encode(), request.SerializeToString()))
+        calls.check_size(payload)
         outcome = None
-        if self._direct is not None and not is_in_loop():
-            outcome = self._direct.call(call, payload, timeout_s)
+        if not is_in_loop():
+            outcome = self._call_directly(call, payload, timeout_s)
             if isinstance(outcome, bytes):
                 return response_type.FromString(outcome)
             # The call has failed, or was not sent. Both continue in the event loop, where no signal
             # can interrupt them.
             await enter_loop()
-            if outcome is None and (link := self._current()).transport is not None:
-                self._direct.prepare(link)
+            if outcome is None and self._socket and self._current().transport is not None:
+                self._socket.prepare()
         if outcome is None:
             outcome = await self._call_on_link(call, payload, timeout_s)
         if isinstance(outcome, QuorumlogError):
@@ -209,17 +183,28 @@ class LocalConnector(AddressedConnector):
         link = self._link
         return None if link is None or link.peek_key is None else link.peek_key(request)
 
+    def _call_directly(self, call: int, payload: bytes, timeout_s: float) -> Outcome:
+        link = self._link
+        try:
+            if self._socket is not None:
+                return self._socket.call(call, payload, timeout_s)
+            if link is None or link.transport is None:
+                return None
+            return HandedCall(link, call, payload).run(timeout_s)
+        except QuorumlogError as error:
+            # The errors of the node are returned, so a signal handler has raised this one. It must
+            # not be taken for the outcome of the call.
+            raise Interruption(error) from None
+
     async def _call_on_link(
         self, call: int, payload: bytes, timeout_s: float
     ) -> bytes | QuorumlogError:
         link = self._current()
-        loop = asyncio.get_running_loop()
-        calls.check_size(payload)
         # Before the request, because a node in this event loop may refuse it at once.
-        response: asyncio.Future[bytes | QuorumlogError] = loop.create_future()
+        response: asyncio.Future[bytes | QuorumlogError] = link.loop.create_future()
         link.responses[call] = response
         link.send(calls.UNARY, call, payload)
-        timer = loop.call_later(timeout_s, link.expire, call)
+        timer = link.loop.call_later(timeout_s, link.expire, call)
         try:
             return await response
         except asyncio.CancelledError:
@@ -256,8 +241,8 @@ class LocalConnector(AddressedConnector):
                     async with asyncio.timeout(_LEAVE_S):
                         await self._leave(link)
         finally:
-            if self._direct is not None:
-                self._direct.abort()
+            if self._socket is not None:
+                self._socket.abort()
             for task in self._tasks:
                 task.cancel()
         if self._tasks:
@@ -268,8 +253,8 @@ class LocalConnector(AddressedConnector):
         if link.transport is None:
             return
         link.is_leaving = True
-        if self._direct is not None:
-            await self._direct.leave()  # the node stops only for its last connection
+        if self._socket is not None:
+            await self._socket.leave()  # the node stops only for its last connection
         link.send(calls.LEAVE)
         if self._tasks:
             await asyncio.wait(self._tasks)
@@ -322,8 +307,7 @@ def _cancel_soon(task: "asyncio.Task[None]", forks_at_start: int) -> None:
     the parent's event loop alone.
     """
     if forks() == forks_at_start:
-        with suppress(RuntimeError):  # the event loop is closed
-            task.get_loop().call_soon_threadsafe(task.cancel)
+        call_soon_if_open(task.get_loop(), task.cancel)
 
 
 class _Stream(Generic[MessageT]):

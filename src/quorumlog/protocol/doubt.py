@@ -29,7 +29,7 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.runtime.calling_thread import loop_time_s
+from quorumlog.runtime.calling_thread import client_time_s
 
 R = TypeVar("R")
 
@@ -174,7 +174,7 @@ class KnownEpochs:
             send: sends it, and returns a response with the field ``epoch``.
         """
         place = (request.topic_id, partition)
-        now_s = loop_time_s()
+        now_s = client_time_s()
         known = self._epochs.get(place)
         if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
             known = None

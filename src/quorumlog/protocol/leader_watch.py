@@ -20,7 +20,7 @@ from typing import Final, Protocol, Self
 
 from quorumlog.errors import OutcomeUnknown, PermissionDenied, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.calling_thread import loop_time_s
+from quorumlog.runtime.calling_thread import client_time_s
 from quorumlog.runtime.tasks import Tasks
 
 TICK_S: Final = 0.25
@@ -195,7 +195,7 @@ class LeaderWatch:
     def is_silent(self, address: str) -> bool:
         """Whether the node has lately failed to answer while another one did."""
         node = self._nodes.get(address)
-        return node is not None and loop_time_s() < node.avoided_until_s
+        return node is not None and client_time_s() < node.avoided_until_s
 
     def stop(self) -> None:
         """Cancel the timer, so that it does not outlast a closed client."""
@@ -274,7 +274,7 @@ class LeaderWatch:
             leaders = await self._cluster.leaders(witness, _topics_of(waits))
             is_silent = node.owes_answer and node.quiet_ticks > _QUIET_TICKS
             if is_silent:
-                node.avoided_until_s = loop_time_s() + _AVOID_S
+                node.avoided_until_s = client_time_s() + _AVOID_S
             for wait in waits:
                 if wait.partition is None:
                     if is_silent:

@@ -9,14 +9,12 @@ This module also tells all others of a fork. Python runs the hooks of :func:`at_
 
 import os
 import sys
-from _thread import get_ident
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
-from importlib import import_module
 from typing import Final, NoReturn, Protocol
 
 from quorumlog.errors import WrongContext
+from quorumlog.runtime.cpython import forget_unfinished_imports
 
 _forks = 0
 """The number of forks between the first process of the program and this one."""
@@ -65,45 +63,13 @@ class _UwsgiHook:
             self._replaced()
 
 
-@cache
-def is_subinterpreter() -> bool:
-    """Whether this is not the main interpreter of the process, as under mod_wsgi."""
-    is_main = getattr(sys.modules["_thread"], "_is_main_interpreter", None)  # since Python 3.12
-    if is_main is not None:
-        return not is_main()
-    try:
-        interpreters = import_module("_xxsubinterpreters")
-    except ImportError:
-        return bool(getattr(sys.modules.get("mod_wsgi"), "application_group", ""))
-    return bool(interpreters.get_current() != interpreters.get_main())
-
-
 def _count_fork() -> None:
     global _forks, _process_id
     _forks, _process_id = _forks + 1, os.getpid()
 
 
-def _forget_unfinished_imports() -> None:
-    """In the child of a fork, drop the imports that other threads of the parent had begun.
-
-    Clients import their parts at the first use, in any thread. If another thread forks meanwhile,
-    Python would let the child wait forever for that import.
-    """
-    with suppress(AttributeError, TypeError):  # these are internals of CPython
-        locks = sys.modules["_frozen_importlib"]._module_locks
-        owners = {name: getattr(lock(), "owner", None) for name, lock in list(locks.items())}
-        # The threads that were importing a module of ours. All their unfinished imports go.
-        gone = {owner for name, owner in owners.items() if name.startswith("quorumlog.")}
-        for name, owner in owners.items():
-            if owner in gone - {None, get_ident()}:
-                del locks[name]
-                spec = getattr(sys.modules.get(name), "__spec__", None)
-                if getattr(spec, "_initializing", False):
-                    del sys.modules[name]
-
-
 at_fork(after_in_child=_count_fork)
-at_fork(after_in_child=_forget_unfinished_imports)
+at_fork(after_in_child=forget_unfinished_imports)
 watch_forks_of_uwsgi()
 
 

@@ -20,24 +20,25 @@ from typing import Any, Final, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakMethod, WeakSet, finalize, ref
 
 from quorumlog.errors import Closed, QuorumlogError, WrongContext
-from quorumlog.runtime.affinity import (
-    Affinity,
-    is_subinterpreter,
-    notice_fork,
-    watch_forks_of_uwsgi,
+from quorumlog.runtime.affinity import Affinity, notice_fork, watch_forks_of_uwsgi
+from quorumlog.runtime.calling_thread import (
+    SIGNAL_CHECK_S,
+    Interruption,
+    call_soon_if_open,
+    is_in_loop,
 )
-from quorumlog.runtime.calling_thread import Interruption, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.cpython import is_subinterpreter
+from quorumlog.runtime.latch import Latch
 from quorumlog.runtime.log_relay import guard_handlers
-from quorumlog.runtime.loop_thread import BorrowedThread, LoopPool, LoopThread
+from quorumlog.runtime.loop_tasks import LoopTasks
+from quorumlog.runtime.loop_thread import LoopPool, LoopThread
 
 T = TypeVar("T")
 _Close = Callable[[], Coroutine[Any, Any, None]]
 
 _ITEMS: Final = 256
 """How many items an iteration fetches with one change of thread."""
-
-_SIGNAL_CHECK_S: Final = 1.0
 
 _inherited: Final[list[object]] = []
 """Event loops and other objects of a parent process. Their finalizers must not run in a child."""
@@ -83,9 +84,9 @@ class BackgroundLoop:
         self._borrow = borrow
         self._pool = pool
         self._affinity = Affinity("this client")
-        self._running: LoopThread | None = None
-        self._ending: LoopThread | None = None
-        """The thread during ``close``, and after a ``close`` that was interrupted."""
+        self._running: LoopTasks | None = None
+        self._ending: LoopTasks | None = None
+        """The tasks during ``close``, and after a ``close`` that was interrupted."""
         self._on_drop = on_drop
         self._finalizer: finalize[..., BackgroundLoop] | None = None
         # Reentrant, because a signal handler may use it in the thread that holds it.
@@ -173,8 +174,8 @@ class BackgroundLoop:
                     return result
             call = _Call(coroutine, context)
             with self._lock:
-                running = self._running_thread()
-                loop = running.loop
+                running = self._running_tasks()
+                loop = running.thread.loop
                 loop.call_soon_threadsafe(call.start, running)
                 # A signal handler has just closed the client, and an idle loop runs no call.
                 if self._closed and not call.has_started:
@@ -185,8 +186,7 @@ class BackgroundLoop:
                 _discard(coroutine, context)
             else:
                 self._abandoned.add(call)
-                with contextlib.suppress(RuntimeError):  # the loop is closed
-                    loop.call_soon_threadsafe(call.cancel, self._abandoned.discard)
+                call_soon_if_open(loop, call.cancel, self._abandoned.discard)
             raise
         if call.task.cancelled():
             raise Closed("this client is closed")
@@ -221,8 +221,8 @@ class BackgroundLoop:
             self._affinity.check_process()
             call = _Call(coroutine, None)
             with self._lock:
-                running = self._running_thread()
-                running.loop.call_soon_threadsafe(call.start, running)
+                running = self._running_tasks()
+                running.thread.loop.call_soon_threadsafe(call.start, running)
         except Closed:
             coroutine.close()
             raise
@@ -238,14 +238,14 @@ class BackgroundLoop:
         finalizer.atexit = False
         return finalizer
 
-    def _running_thread(self) -> LoopThread:
+    def _running_tasks(self) -> LoopTasks:
         if self._running is None and not self._closed:
             self._start_thread()
         running = self._running
         if running is None:
             raise Closed("this client is closed")
         guard_handlers()
-        if threading.current_thread() is running.thread:
+        if running.thread.is_current:
             raise WrongContext(
                 "a synchronous client cannot be used from its own callbacks: use it in another "
                 "thread"
@@ -257,10 +257,9 @@ class BackgroundLoop:
     def _start_thread(self) -> None:
         watch_forks_of_uwsgi()
         if self._borrow is None:
-            # A direct call reads the time in both threads, so they need the same clock.
-            running = LoopThread(shares_clock=self._has_direct_calls, pool=self._pool)
+            running = LoopTasks(LoopThread(pool=self._pool), owns_thread=True)
         else:
-            running = BorrowedThread(self._borrow())
+            running = LoopTasks(self._borrow(), owns_thread=False)
         if self._running is not None or self._closed:
             # A signal handler has used or closed the client in the meantime.
             running.end_later(asyncio.sleep(0))
@@ -297,7 +296,7 @@ class BackgroundLoop:
 
 
 def _end_dropped(
-    running: LoopThread, last: Callable[[], Coroutine[Any, Any, None]], affinity: Affinity
+    running: LoopTasks, last: Callable[[], Coroutine[Any, Any, None]], affinity: Affinity
 ) -> None:
     """Close a client that has become garbage without ``close``. In the child of a fork, keep its
     parts instead, because they belong to the parent."""
@@ -323,30 +322,25 @@ class _Call(Generic[T]):
     """A coroutine for which a thread waits. This costs half as much as a ``concurrent.futures``
     future that is chained to a task."""
 
-    __slots__ = ("_context", "_coroutine", "_running", "task")
+    __slots__ = ("_context", "_coroutine", "_ended", "task")
 
     task: "asyncio.Task[T]"
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], context: Context | None) -> None:
         self._coroutine = coroutine
         self._context = context
-        self._running = threading.Lock()
-        """Held until the task has ended."""
-        self._running.acquire()
+        self._ended = Latch()
 
     @property
     def has_started(self) -> bool:
         return hasattr(self, "task")
 
-    def start(self, running: LoopThread) -> None:
-        self.task = running.loop.create_task(self._coroutine, context=self._context)
-        running.adopt(self.task)
+    def start(self, running: LoopTasks) -> None:
+        self.task = running.create(self._coroutine, self._context)
         self.task.add_done_callback(self._end)
 
     def wait(self) -> None:
-        # A signal that arrives just before the wait, or in another thread, does not interrupt it.
-        # Its handler may be all that can end the call, and runs only when this thread does.
-        while not self._running.acquire(timeout=_SIGNAL_CHECK_S):
+        while not self._ended.wait(SIGNAL_CHECK_S):
             pass
 
     def cancel(self, on_end: Callable[[Self], None]) -> None:
@@ -360,7 +354,7 @@ class _Call(Generic[T]):
     def _end(self, task: "asyncio.Task[T]") -> None:
         if not task.cancelled():
             task.exception()  # the thread may be gone, and asyncio would log an unread error
-        self._running.release()
+        self._ended.set()
 
 
 def _discard(coroutine: Coroutine[Any, Any, Any], context: Context | None) -> None:

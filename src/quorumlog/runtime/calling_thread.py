@@ -9,10 +9,18 @@ apply to its code:
   meanwhile, and because a signal handler may raise an exception in any call.
 """
 
+import threading
 import time
 import types
-from asyncio import _get_running_loop
-from collections.abc import Generator
+from asyncio import AbstractEventLoop, get_running_loop
+from collections.abc import Callable, Generator
+from typing import Final
+
+SIGNAL_CHECK_S: Final = 0.5
+"""A calling thread waits in steps of this length. A signal that arrives just before a wait, or in
+another thread, does not interrupt it, and its handler runs only when the main thread does."""
+
+_this_thread: Final = threading.local()
 
 
 class Interruption(BaseException):
@@ -25,17 +33,46 @@ class Interruption(BaseException):
 
 def is_in_loop() -> bool:
     """Whether this code runs in an event loop."""
-    return _get_running_loop() is not None
+    try:
+        get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def mark_loop_thread() -> None:
+    _this_thread.is_loop_thread = True
+
+
+def is_loop_thread() -> bool:
+    """Whether this code runs in a ``LoopThread``, and not in a thread of the program."""
+    return hasattr(_this_thread, "is_loop_thread")
 
 
 @types.coroutine
 def enter_loop() -> Generator[None, None, None]:
     """Continue in the event loop. There, this returns without letting other tasks run."""
-    if _get_running_loop() is None:
+    if not is_in_loop():
         yield
 
 
-def loop_time_s() -> float:
-    """Return the time of the event loop, also in the calling thread."""
-    loop = _get_running_loop()
-    return time.monotonic() if loop is None else loop.time()
+def call_soon_if_open(
+    loop: AbstractEventLoop, function: Callable[..., object], *arguments: object
+) -> None:
+    """As ``loop.call_soon_threadsafe``, but does nothing if the loop is closed."""
+    try:
+        loop.call_soon_threadsafe(function, *arguments)
+    except RuntimeError:
+        if not loop.is_closed():
+            raise  # such as RecursionError, or the error of a signal handler
+
+
+def client_time_s() -> float:
+    """Return the time for state that a calling thread shares with the event loop.
+
+    Both threads of a synchronous client read the system's clock: uvloop's is not thread-safe, and
+    may have another origin. An asyncio client reads its loop's clock, which tests simulate.
+    """
+    if is_loop_thread() or not is_in_loop():
+        return time.monotonic()
+    return get_running_loop().time()

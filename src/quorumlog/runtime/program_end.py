@@ -1,12 +1,17 @@
 """Runs functions when the program ends, after all functions of ``atexit``.
 
-The library closes directories and stops its threads at the end. It must do so last, because the
-program's own functions of ``atexit`` may still use clients. These run in the reverse order of their
-registration, so none of them can be sure to be the last. But ``atexit`` drops its references after
-the last one. That runs the finalizer of an object to which nothing else refers.
+The library closes directories and pauses its threads at the end. It must do so last, because
+clients work in every ``atexit`` function. These run in the reverse order of their registration, so
+one of ours would run before all that are older than ``import quorumlog``. Among them is
+``logging.shutdown``, which flushes handlers that may write to a topic.
+
+Python has no later hook. But CPython's ``atexit`` drops its references after the last function, and
+that runs the finalizer of an object to which nothing else refers. If an interpreter did not, the
+program would end as with ``os._exit``, which loses no acknowledged write.
 """
 
 import atexit
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -45,7 +50,7 @@ class _Sentinel:
 
     def __del__(self) -> None:
         global _has_come
-        if self._is_armed:
+        if self._is_armed and not sys.is_finalizing():  # the functions need threads
             try:
                 _call_all(_preparations)
             finally:

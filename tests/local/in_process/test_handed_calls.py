@@ -9,18 +9,20 @@ from itertools import count
 from uuid import uuid4
 
 import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
 
 import quorumlog
 from quorumlog import ABSENT, Closed, InvalidArgument, Unavailable, WrongExpectedVersion
+from quorumlog.client.direct_calls import HandedCall
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.errors import UnusableDirectory
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.files.unchanged import UnchangedDirectory
-from quorumlog.local.in_process.handed_calls import _HandedCall
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.background_loop import _Call
+from quorumlog.runtime.latch import Latch
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.direct_calls import counted, interrupted_at, once
 from support.waiting import wait_for
@@ -52,7 +54,7 @@ def lose_request(call):
 
 def test_a_load_and_an_append_are_one_request_each_without_a_task_or_a_frame(store, monkeypatch):
     monkeypatch.setattr("quorumlog.client.routing.nodes.FIRST_ATTEMPT_TIMEOUT_S", 30)
-    requests = counted(monkeypatch, _HandedCall, "run")
+    requests = counted(monkeypatch, HandedCall, "run")
     tasks = counted(monkeypatch, _Call, "wait")
     frames = counted(monkeypatch, calls, "frame")
     assert store.append("s", NewEvent({}, "Used"), expected=store.load("s").version).version == 1
@@ -86,13 +88,13 @@ def test_calls_continue_on_the_next_connection(client, store):
     wait_for("the end of the connection", link.ended.is_set)
     assert store.append("s", NewEvent({}, "Used"), expected=store.load("s").version).version == 1
     store.load("s")
-    assert connector._direct._target[1] is connector._link is not link
+    assert connector._link is not link
 
 
 def test_an_append_without_a_response_is_cancelled_and_retried(client, store, monkeypatch):
-    run = _HandedCall.run
-    once(monkeypatch, _HandedCall, "_send", lose_request)
-    once(monkeypatch, _HandedCall, "run", lambda call, timeout_s: run(call, 0.001))
+    run = HandedCall.run
+    once(monkeypatch, HandedCall, "_send", lose_request)
+    once(monkeypatch, HandedCall, "run", lambda call, timeout_s: run(call, 0.001))
     assert store.append("s", NewEvent({}, "Used"), expected=0).version == 1
     assert not connector_of(client)._link.responses
 
@@ -100,33 +102,35 @@ def test_an_append_without_a_response_is_cancelled_and_retried(client, store, mo
 def test_the_time_for_which_a_callback_blocks_the_event_loop_does_not_count(
     client, store, monkeypatch
 ):
-    waits, may_continue = count(), threading.Event()
+    waits, may_continue, wait = count(), threading.Event(), Latch.wait
 
-    def wait_briefly(call, timeout_s):
+    def wait_briefly(latch, timeout_s):
         if next(waits) == 100:  # steps that add up to more than any timeout
             may_continue.set()
-        return call._running.acquire(timeout=0.001)
+        return wait(latch, 0.001)
 
     monkeypatch.setattr("quorumlog.client.routing.nodes.FIRST_ATTEMPT_TIMEOUT_S", 30)
-    monkeypatch.setattr(_HandedCall, "_wait", wait_briefly)
     retries = counted(monkeypatch, _Call, "wait")
-    client._background._running.loop.call_soon_threadsafe(may_continue.wait, 60)
-    assert store.append("s", NewEvent({}, "Used"), expected=0).version == 1
+    connector_of(client)._link.loop.call_soon_threadsafe(may_continue.wait, 60)
+    with monkeypatch.context() as patch:
+        patch.setattr(Latch, "wait", wait_briefly)
+        assert store.append("s", NewEvent({}, "Used"), expected=0).version == 1
     assert not retries
 
 
 def test_a_request_that_is_too_large_is_refused_in_the_calling_thread(client, store):
+    request = BytesValue(value=bytes(MAX_MESSAGE_BYTES))
     with pytest.raises(InvalidArgument):
-        connector_of(client)._direct.call(0, bytes(MAX_MESSAGE_BYTES + 1), 60)
+        connector_of(client).unary("method", request, BytesValue, 60).send(None)
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), RuntimeError(), Unavailable("handler")])
 def test_the_error_of_a_signal_handler_reaches_the_program(store, monkeypatch, error):
-    def interrupt(call, timeout_s):
+    def interrupt(latch, timeout_s):
         raise error
 
     event = NewEvent({}, "Used")
-    once(monkeypatch, _HandedCall, "_wait", interrupt)
+    once(monkeypatch, Latch, "wait", interrupt)
     with pytest.raises(type(error)) as raised:
         store.append("s", event, expected=0)
     assert raised.value is error
@@ -152,7 +156,7 @@ def test_a_command_can_be_interrupted_anywhere(client, store):
 
 
 def test_close_ends_the_call_of_another_thread(client, store, monkeypatch):
-    once(monkeypatch, _HandedCall, "_send", lose_request)
+    once(monkeypatch, HandedCall, "_send", lose_request)
     with ThreadPoolExecutor(1) as pool:
         call = pool.submit(store.load, "s")
         wait_for("the request", lambda: connector_of(client)._link.responses or call.done())
@@ -169,11 +173,11 @@ def test_a_request_that_cannot_be_handed_over_is_not_awaited(client, store, monk
         def is_closed(self):
             return False
 
-    connector = connector_of(client)
-    monkeypatch.setattr(connector._direct, "_target", (Loop(), connector._link))
-    monkeypatch.setattr(_HandedCall, "_wait", lambda *_: pytest.fail("no response can arrive"))
-    with pytest.raises(RecursionError):
-        store.load("s")
+    with monkeypatch.context() as patch:
+        patch.setattr(connector_of(client)._link, "loop", Loop())
+        patch.setattr(Latch, "wait", lambda *_: pytest.fail("no response can arrive"))
+        with pytest.raises(RecursionError):
+            store.load("s")
 
 
 def test_a_new_logging_handler_may_append_while_the_event_loop_logs(store, monkeypatch):
@@ -189,9 +193,9 @@ def test_a_new_logging_handler_may_append_while_the_event_loop_logs(store, monke
             logger.error("in the loop")
         send(call)
 
-    send, handler = _HandedCall._send, Handler()
+    send, handler = HandedCall._send, Handler()
     logger.addHandler(handler)
-    once(monkeypatch, _HandedCall, "_send", log_and_send)
+    once(monkeypatch, HandedCall, "_send", log_and_send)
     logger.error("in the program")
     wait_for("both records", lambda: len(written) == 2)
     assert written == ["in the program", "in the loop"]

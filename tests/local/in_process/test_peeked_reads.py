@@ -11,9 +11,9 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, Closed
+from quorumlog.client.direct_calls import HandedCall
 from quorumlog.errors import DirectoryChanged, HistoryLost, UnknownTopic
 from quorumlog.eventstore import NewEvent
-from quorumlog.local.in_process.handed_calls import _HandedCall
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.log.key_index.reading import PageReader
 from quorumlog.partition.key_index import PartitionKeyIndex
@@ -45,7 +45,7 @@ def node(store, path):
 
 @pytest.fixture
 def requests(store, monkeypatch):
-    return counted(monkeypatch, _HandedCall, "run")
+    return counted(monkeypatch, HandedCall, "run")
 
 
 def filled(store, stream):

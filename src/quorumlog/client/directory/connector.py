@@ -27,7 +27,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumlog.client.direct_calls import DirectCalls
+from quorumlog.client.direct_calls import DirectSocket
 from quorumlog.client.directory import node_process
 from quorumlog.client.directory.early_start import dismiss_early_process, use_early_process
 from quorumlog.client.directory.node_process import NewProcess
@@ -81,7 +81,7 @@ def connector_of(store: KnownStore, back_up: BackUp | None = None) -> LocalConne
 
     path = store.address.path
     directory = _Directory(store)
-    connector = LocalConnector(SCHEME + path, directory.attach, directory.direct_calls())
+    connector = LocalConnector(SCHEME + path, directory.attach, directory.direct_socket())
     connector.messages = f"{path}/{shared.LOG_NAME}"
     connector.reopen = reopen
     connector.store = store
@@ -98,10 +98,10 @@ class _Directory:
         self._disk = SystemDisk()
         self._take_overs_left = _STARTS
 
-    def direct_calls(self) -> DirectCalls:
+    def direct_socket(self) -> DirectSocket:
         """Return the second connection, on which a blocking client makes unary calls from its own
         thread, without the event loop."""
-        return DirectCalls(self._connect, partial(node_process.wake, self._path), self._describe)
+        return DirectSocket(self._connect, partial(node_process.wake, self._path), self._describe)
 
     async def attach(self, link: ClientLink) -> None:
         """Connect ``link`` to the node, and return when that connection has ended. The

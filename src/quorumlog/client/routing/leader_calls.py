@@ -45,7 +45,7 @@ from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.calling_thread import enter_loop, is_in_loop, loop_time_s
+from quorumlog.runtime.calling_thread import client_time_s, enter_loop, is_in_loop
 from quorumlog.types import MAX_LISTED_PARTITIONS
 
 T = TypeVar("T")
@@ -181,13 +181,13 @@ class LeaderCalls:
         address = self._routes.ready_leader(call.topic, call.partition, call.topic_id)
         if address is None or (call.doubt is not None and call.doubt.exists):
             return None
-        start_s = loop_time_s()
+        start_s = client_time_s()
         limit_s = attempt_limit_s(0, call.timeout_s, call.held_s)
         try:
             return await self._attempt(call, address, limit_s)
         except QuorumlogError as error:
             # Any time beyond the limit is time for which the program was suspended.
-            call.spent_s = min(loop_time_s() - start_s, limit_s)
+            call.spent_s = min(client_time_s() - start_s, limit_s)
             await enter_loop()
             await self._note_attempt(call, address, error)
             call.failure = error

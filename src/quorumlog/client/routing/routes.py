@@ -43,7 +43,7 @@ from quorumlog.protocol.topic_id import (
     parse_topic_id,
     topic_id_of,
 )
-from quorumlog.runtime.calling_thread import enter_loop, loop_time_s
+from quorumlog.runtime.calling_thread import client_time_s, enter_loop
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import MAX_RECORD_BYTES
@@ -89,8 +89,8 @@ class _Partition:
 
 @dataclass(slots=True)
 class _Topic:
-    """The cached partitions of one topic. ``learned_s`` is when a node reported them, in the event
-    loop's time.
+    """The cached partitions of one topic. ``learned_s`` is when a node reported them, by
+    ``client_time_s``.
     """
 
     id: TopicId
@@ -131,7 +131,7 @@ class Routes:
     def recent_layout(self, topic: str, max_age_s: float) -> TopicLayout | None:
         """Return the cached layout if it is at most ``max_age_s`` old, otherwise None."""
         known = self._topics.get(topic)
-        if known is None or loop_time_s() - known.learned_s > max_age_s:
+        if known is None or client_time_s() - known.learned_s > max_age_s:
             return None
         return TopicLayout(known.id, len(known.partitions))
 
@@ -231,7 +231,7 @@ class Routes:
         If ``error`` names the leader, that is cached instead.
         """
         if type(error) is Unavailable:
-            self._unreached[address] = asyncio.get_running_loop().time() + UNREACHED_S
+            self._unreached[address] = client_time_s() + UNREACHED_S
         entry = self._entry(topic, partition)
         if entry is None:
             return
@@ -248,7 +248,7 @@ class Routes:
         return known.partitions[partition]
 
     def _is_reachable(self, address: str) -> bool:
-        return address not in self._unreached or self._unreached[address] <= loop_time_s()
+        return address not in self._unreached or self._unreached[address] <= client_time_s()
 
     def forget(self, topic: str) -> None:
         """Drop the cached layout: the next use asks the cluster."""
@@ -359,7 +359,7 @@ class Routes:
                 if item.term < old.term and old.leader in new.replicas:
                     new.leader, new.term = old.leader, old.term
             partitions += known.partitions[len(partitions) :]
-        self._topics[message.name] = _Topic(topic_id, partitions, asyncio.get_running_loop().time())
+        self._topics[message.name] = _Topic(topic_id, partitions, client_time_s())
         self._newest[message.name] = topic_id
         return True
 

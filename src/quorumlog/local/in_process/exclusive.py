@@ -30,7 +30,6 @@ from quorumlog.local.files.file_systems import check_file_system, check_lock
 from quorumlog.local.files.own_files import check_directory_is_ours
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.in_process.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
-from quorumlog.local.in_process.handed_calls import HandedCalls
 from quorumlog.local.in_process.hosting import OpenNode
 from quorumlog.local.in_process.node_thread import (
     in_node_thread,
@@ -59,7 +58,7 @@ def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
     async def attach(link: ClientLink) -> None:
         await in_node_thread(_serve(store, link, asyncio.get_running_loop()))
 
-    connector = LocalConnector(spelling_of(address.path), attach, HandedCalls())
+    connector = LocalConnector(spelling_of(address.path), attach)
     connector.node_thread = node_thread
     connector.store = store
     return connector

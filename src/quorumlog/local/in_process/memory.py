@@ -19,7 +19,6 @@ from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
 from quorumlog.client.local_transport import ClientLink, LocalConnector
-from quorumlog.local.in_process.handed_calls import HandedCalls
 from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
 from quorumlog.local.in_process.node_thread import in_node_thread, node_thread, serve_shared
 from quorumlog.local.node.lone_node import LocalNode
@@ -89,9 +88,7 @@ def _private_connector() -> LocalConnector:
     have a virtual clock."""
     node = InProcessNode(_Data().start_node)
     # The connector calls the function with each new `ClientLink`, the client's end of a connection.
-    return LocalConnector(
-        "memory:", lambda link: node.serve(link, asyncio.get_running_loop()), HandedCalls()
-    )
+    return LocalConnector("memory:", lambda link: node.serve(link, asyncio.get_running_loop()))
 
 
 class _Names:
@@ -124,7 +121,7 @@ class _NamedConnector(LocalConnector):
                 data = _names.data[name] = _Data()
             data.connectors.add(self)
         self._data: _Data | None = data
-        super().__init__(f"memory:{name}", partial(_serve_named, data), HandedCalls())
+        super().__init__(f"memory:{name}", partial(_serve_named, data))
         # A blocking client then runs in the thread of the node, and needs none of its own.
         self.node_thread = node_thread
 

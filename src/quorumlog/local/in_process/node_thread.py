@@ -21,8 +21,10 @@ from quorumlog.client.local_transport import ClientLink
 from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
 from quorumlog.local.node.executor_share import ExecutorShare, OrderedShare
 from quorumlog.node.core import Executors, new_threads
-from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
+from quorumlog.runtime.affinity import at_fork, check_threads
 from quorumlog.runtime.background_loop import close_in_subinterpreter
+from quorumlog.runtime.cpython import is_subinterpreter
+from quorumlog.runtime.loop_tasks import LoopTasks
 from quorumlog.runtime.loop_thread import LoopThread
 
 _BUSY_NODES: Final = 8
@@ -45,8 +47,7 @@ class NodeThread(LoopThread):
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
         self._executors = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
-        # A direct call reads the time in both threads, so they need the same clock.
-        super().__init__(shares_clock=True, name="quorumlog-node")
+        super().__init__(name="quorumlog-node")
 
     def executors(self) -> Executors:
         """Return one node's shares of the executors. That node closes its shares, and the threads
@@ -62,7 +63,7 @@ class NodeThread(LoopThread):
 
     def close(self) -> None:
         """Stop all nodes, and end all threads."""
-        self.end(self._stop_nodes())
+        LoopTasks(self, owns_thread=True).end(self._stop_nodes())
         for executor in self._executors:
             executor.close()
 
