@@ -24,8 +24,9 @@ NOT_RETRIED = {
     "src/quorumlog/node/node.py",
     # They call code of the program, each function once.
     "src/quorumlog/client/producing/callbacks.py",
-    "src/quorumlog/eventsourcing/finalizers.py",
     "src/quorumlog/runtime/log_relay.py",
+    # The error goes to the thread that has asked for the close.
+    "src/quorumlog/eventsourcing/open_logs.py",
     # Periodic checks that log each error with its traceback, and must not stop the node.
     "discovery/key_changes.py",
     "log/inspection/scrubber.py",

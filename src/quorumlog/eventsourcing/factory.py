@@ -85,6 +85,8 @@ class QuorumlogFactory(
 
     def close(self) -> None:
         """Close the logs, except those that other applications of this process use."""
+        if not self._releases:
+            return
         while self._releases:
             self._releases.pop()()
         with LIBRARY_ERRORS:

@@ -3,20 +3,30 @@
 A log can be open only once. But a program may construct an application several times, for example
 for its web requests and for a projection. All of them use the same log. It is closed when the last
 of them is closed or no longer exists.
+
+The eventsourcing library also closes an application in ``__del__``. The garbage collector calls
+that at any point of any thread, even while the thread holds a lock that the close needs. So a
+*cleaner* thread does every close, and the caller waits for it with a timeout.
 """
 
+import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from threading import Lock
+from threading import Lock, Thread, get_ident
 from typing import Final
 
-from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.latch import Latch
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.unpatched import SimpleQueue
 
-_FINALIZER_WAIT_S: Final = 5.0
-"""How long a finalizer waits until logs are closed. It may run in a thread of such a log."""
+_log = get_logger(__name__)
+
+_CLOSE_WAIT_S: Final = 5.0
+"""After this time, a close continues without its caller, which may be what it waits for."""
 
 
 @dataclass(eq=False, slots=True)
@@ -25,7 +35,13 @@ class SharedLog:
 
     place: str
     log: EventLog
-    users: int = 0
+    users: int = 1
+
+
+class _CloseRequest:
+    def __init__(self) -> None:
+        self.done = Latch()
+        self.error: Exception | None = None
 
 
 class OpenLogs:
@@ -35,8 +51,14 @@ class OpenLogs:
         self.forget_all()
 
     def forget_all(self) -> None:
-        """Begin without logs. A forked process cannot use those of its parent, nor the lock."""
+        """Begin without logs. A forked process cannot use those of its parent, nor the locks."""
         self._lock = Lock()
+        """Held while users are counted, and until a log without users is closed."""
+        self._opening = Lock()
+        """The cleaner does not need this lock, so a finalizer can wait for it during an open."""
+        self._cleaner: Thread | None = None
+        # Unlike other queues, this one may be used in a finalizer.
+        self._requests: SimpleQueue[_CloseRequest] = SimpleQueue()
         self._logs: dict[str, SharedLog] = {}
         self.released: deque[SharedLog] = deque()
         """Append a log here once for each call of ``open`` that returned it. The garbage collector
@@ -44,22 +66,41 @@ class OpenLogs:
 
     def open(self, place: str, create: Callable[[], EventLog]) -> SharedLog:
         """Return the log at ``place``, which ``create`` opens if it is not open yet."""
-        self._close_released()
-        with self._lock:
-            CLEANER.start()
-            shared = self._logs.get(place)
-            if shared is None:
-                shared = self._logs[place] = SharedLog(place, create())
-            shared.users += 1
+        if self.released:
+            self.close_released()
+        with self._opening:
+            if self._cleaner is None:  # now, because a finalizer cannot start a thread safely
+                cleaner = Thread(target=self._clean, name="quorumlog-cleaner", daemon=True)
+                cleaner.start()
+                self._cleaner = cleaner
+            with self._lock:
+                if place in self._logs:
+                    self._logs[place].users += 1
+                    return self._logs[place]
+            shared = self._logs[place] = SharedLog(place, create())
             return shared
 
     def close_released(self) -> None:
         """Close the logs that have no users any more."""
-        if not is_in_finalizer():
-            self._close_released()
-        elif self.released:
-            # This thread may be the one that holds the lock.
-            CLEANER.run(self._close_released, 0.0 if self._lock.locked() else _FINALIZER_WAIT_S)
+        # During the interpreter's shutdown, threads do not run, and may have stopped with a lock.
+        if self._cleaner is None or sys.is_finalizing():
+            return
+        request = _CloseRequest()
+        self._requests.put(request)
+        if get_ident() != self._cleaner.ident:
+            request.done.wait(_CLOSE_WAIT_S)
+        if request.error is not None:
+            raise request.error
+
+    def _clean(self) -> None:
+        while True:
+            request = self._requests.get()
+            try:
+                self._close_released()
+            except Exception as error:
+                _log.error("cleanup_failed", error=str(error), exc_info=error)
+                request.error = error
+            request.done.set()
 
     def _close_released(self) -> None:
         with self._lock:
