@@ -11,15 +11,16 @@ import grpc.aio
 import pytest
 from grpc._cython import cygrpc
 
+from quorumlog.client import grpc_transport
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection, deliver_responses
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
-from quorumlog.net import pending_operations
 from quorumlog.net.rpc_status import status_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2_grpc as pb_grpc
 from support.grpc_servers import stop_server
+from support.waiting import until
 
 
 class Servicer(pb_grpc.LogServicer):
@@ -270,10 +271,11 @@ def count_pending_operations() -> int:
 
 @pytest.mark.parametrize("use", ["running", "cancelled", "unread"])
 @pytest.mark.parametrize("kind", ["unary", "server stream", "duplex stream"])
-async def test_a_closed_connection_has_no_pending_operations(
-    server: tuple[grpc.aio.Server, str], kind: str, use: str
+async def test_a_closing_connection_lets_grpc_complete_its_operations(
+    server: tuple[grpc.aio.Server, str], kind: str, use: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next event loop of the process would get their completions, and log an error."""
+    monkeypatch.setattr(grpc_transport, "_COMPLETION_S", 3600)
 
     async def start(connection: Connection) -> Callable[[], Coroutine[Any, Any, object]]:
         if kind == "unary":
@@ -292,33 +294,26 @@ async def test_a_closed_connection_has_no_pending_operations(
         receive = await start(connection)
         tasks = [] if use == "unread" else [asyncio.create_task(receive())]
         await init_producer(connection)
-        assert count_pending_operations() > 0 or (kind, use) == ("unary", "unread")
+        has_call = (kind, use) != ("unary", "unread")
+        assert count_pending_operations() > 0 or not has_call
         if use == "cancelled":
             tasks[0].cancel()
-        await connection.close()
-        assert count_pending_operations() == 0
-        await asyncio.gather(*tasks, return_exceptions=True)
+        closing = asyncio.create_task(connection.close())
+        await until(lambda: count_pending_operations() == 0)
+        assert closing.cancel() or not has_call
+        await asyncio.gather(closing, *tasks, return_exceptions=True)
 
     # In another event loop than the server, which has operations of its own.
     await asyncio.to_thread(asyncio.run, program())
 
 
-async def test_closing_does_not_wait_for_ever_for_an_operation(
-    connection: Any, monkeypatch: pytest.MonkeyPatch
+async def test_a_connection_without_cancelled_calls_closes_without_a_pause(
+    connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pending_operations, "_COMPLETION_S", 0.01)
-    operation = connection._current()._loop.create_future()
-    await connection.close()
-    assert not operation.done()
-
-
-async def test_a_connection_works_if_grpc_changes_its_private_channel_class(
-    server: tuple[grpc.aio.Server, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(pending_operations, "_tracked_channel_type", lambda: object)
-    connection = GrpcConnector().connect(server[1])
-    assert (await init_producer(connection)).producer_id == 42
-    await connection.close()
+    monkeypatch.setattr(grpc_transport, "_COMPLETION_S", 3600)
+    await init_producer(connection)
+    done, _ = await asyncio.wait([asyncio.create_task(connection.close())], timeout=60)
+    assert done
 
 
 class MethodRecorder(grpc.aio.UnaryUnaryClientInterceptor):

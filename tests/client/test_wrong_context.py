@@ -14,7 +14,7 @@ from quorumlog import Node, NodeConfig, Replicated
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, WrongContext
-from quorumlog.net import channels
+from quorumlog.net import grpc_use
 from quorumlog.runtime import affinity
 from support.hooked_cluster import HookedCluster, client_of, fill, filled
 from support.replicated_group import Ledger
@@ -167,7 +167,7 @@ def test_a_client_cannot_be_used_in_its_own_callbacks() -> None:
 async def test_a_node_does_not_start_after_a_fork_with_grpc_in_use(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(channels._fork, "is_damaged", True)
+    monkeypatch.setattr(grpc_use._fork, "is_damaged", True)
     config = NodeConfig(data_dir=str(tmp_path / "a"), listen="127.0.0.1:0", gossip="127.0.0.1:0")
     group = Replicated(Ledger(), node="a", peers={"a": "127.0.0.1:1"}, data_dir=tmp_path / "b")
     for node in (Node(config), group):

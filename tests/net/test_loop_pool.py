@@ -8,7 +8,7 @@ from quorumlog.runtime.background_loop import BackgroundLoop
 
 @pytest.fixture
 def pool(monkeypatch):
-    monkeypatch.setattr(loop_pool, "is_grpc_polling", lambda: True)
+    monkeypatch.setattr(loop_pool, "is_grpc_in_use", lambda: True)
     pool = loop_pool.GrpcLoopPool()
     yield pool
     pool.clear()
@@ -64,7 +64,7 @@ def test_a_loop_is_not_reused_after_a_failed_close(pool):
 def test_all_loops_close_when_grpc_is_no_longer_in_use(pool, monkeypatch):
     background, last = started(pool)
     idle = used_loop(pool)
-    monkeypatch.setattr(loop_pool, "is_grpc_polling", lambda: False)
+    monkeypatch.setattr(loop_pool, "is_grpc_in_use", lambda: False)
     background.close(asyncio.sleep(0))
     assert idle.is_closed()
     assert last.is_closed()

@@ -1,6 +1,7 @@
 """Implements the client's transport with one ``grpc.aio`` channel per node."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Generic, NoReturn
@@ -37,7 +38,7 @@ from quorumlog.net.channels import (
     other_port,
     reader_of,
 )
-from quorumlog.net.pending_operations import PendingOperations
+from quorumlog.net.grpc_use import registered
 from quorumlog.net.rpc_status import error_from_rpc, is_not_connected
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tcp_streams.switching import SwitchingStream
@@ -46,6 +47,7 @@ from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.protocol.doubt import not_sent
+from quorumlog.runtime.calling_thread import is_loop_thread
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.tasks import is_being_cancelled
 from quorumlog.runtime.threads import to_thread
@@ -69,6 +71,10 @@ _UNDECODABLE: Final = (
 _OWN_LIMIT_S: Final = 1.0
 """A call ends this time after its limit, even if gRPC does not end it. A process that lost the
 threads of gRPC in a fork needs this."""
+
+_COMPLETION_S: Final = 0.02
+"""The time that gRPC gets to complete a cancelled call. That does not depend on the network, and
+usually takes less than a millisecond."""
 
 
 class GrpcConnector:
@@ -105,11 +111,13 @@ class GrpcConnection:
     ) -> None:
         self._is_relayed = is_relayed
         self._metadata = metadata
-        channel = NodeChannel(address, CLIENT_OPTIONS, certificates, PendingOperations())
+        channel = NodeChannel(address, CLIENT_OPTIONS, certificates)
         self._channel: NodeChannel | None = channel
         self._diagnosis = channel.diagnosis
         self._certificates = certificates
         self._address = address
+        self._unary_calls = 0
+        self._cancellations = _Cancellations()
         self._stream_calls: WeakSet[Any] = WeakSet()
         self._duplex: WeakSet[SwitchingStream] = WeakSet()
 
@@ -141,6 +149,7 @@ class GrpcConnection:
             request_serializer=_serialize,
             response_deserializer=response_type.FromString,
         )
+        self._unary_calls += 1
         try:
             async with asyncio.timeout(timeout_s + _OWN_LIMIT_S):
                 response: MessageT | None = await call(
@@ -157,6 +166,7 @@ class GrpcConnection:
         except TimeoutError as error:
             raise OutcomeUnknown(f"gRPC did not end {method} in time") from error
         except asyncio.CancelledError as error:
+            self._cancellations.note()
             # gRPC also raises CancelledError if the channel is closed during the call.
             if is_being_cancelled():
                 raise
@@ -164,6 +174,7 @@ class GrpcConnection:
                 raise Closed("this client is closed") from error
             raise OutcomeUnknown("the connection was closed during the call") from error
         finally:
+            self._unary_calls -= 1
             del call
         if response is None:  # gRPC could not decode it
             raise OutcomeUnknown(
@@ -201,7 +212,7 @@ class GrpcConnection:
             call = channel.unary_stream(method)(
                 request.SerializeToString(), metadata=self._metadata()
             )
-            self._stream_calls.add(call)
+            self._add_stream(call)
             return GrpcStream(
                 call, response_type, reader_of(call), self._diagnosis, self._address, method
             )
@@ -210,23 +221,51 @@ class GrpcConnection:
         stream = kind(
             call, response_type, self._address, method, self._diagnosis, self._certificates
         )
-        self._stream_calls.add(call)
+        self._add_stream(call)
         self._duplex.add(stream.messages)
         return stream
 
+    def _add_stream(self, call: Any) -> None:
+        self._stream_calls.add(registered(call))
+        cancellations = self._cancellations  # the call must not keep this connection alive
+        call.add_done_callback(lambda _: cancellations.note())
+
     async def close(self) -> None:
         channel, self._channel = self._channel, None
+        if self._unary_calls:
+            self._cancellations.note()
         for call in list(self._stream_calls):
             call.cancel()  # gRPC 1.76 leaves a call open if no task waits for it
         if channel is not None:
             await channel.close()
         for messages in list(self._duplex):
             await messages.wait_closed()
+        await self._cancellations.wait()
 
     def _current(self) -> Any:
         if self._channel is None:
             raise Unavailable("this connection is closed")
         return self._channel.current()
+
+
+class _Cancellations:
+    """Keeps a program's event loop running until gRPC has completed the cancelled calls.
+
+    ``grpc.aio`` reports such a call as ended at once, but completes it in other threads, and has no
+    API to wait for that. If the call's loop is closed first, the next loop that uses gRPC logs
+    "Event loop is closed", which is harmless.
+    """
+
+    def __init__(self) -> None:
+        self._complete_s: float | None = None
+
+    def note(self) -> None:
+        self._complete_s = time.monotonic() + _COMPLETION_S
+
+    async def wait(self) -> None:
+        # The loop of a synchronous client stays open while gRPC is in use (`net/loop_pool.py`).
+        if self._complete_s is not None and not is_loop_thread():
+            await asyncio.sleep(self._complete_s - time.monotonic())
 
 
 class GrpcStream(Generic[MessageT]):

@@ -1,28 +1,23 @@
 """Opens all gRPC servers and channels of the project, so that they have the same options."""
 
 import asyncio
-import contextlib
 import errno
-import gc
 import socket
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 
-from quorumlog.errors import AddressInUse, WrongContext
+from quorumlog.errors import AddressInUse
 from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
-from quorumlog.net.loop_pool import GRPC_LOOPS, is_grpc_polling
-from quorumlog.net.pending_operations import PendingOperations
+from quorumlog.net.grpc_use import check_grpc, registered
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.net.tls.shared_port import INNER_HOST, SharedPort
-from quorumlog.runtime.affinity import at_fork
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 Options = tuple[tuple[str, int], ...]
@@ -113,42 +108,22 @@ TARGET_KEY: Final = "quorumlog-node"
 """Metadata with the address of the node that a call is for. Any other node relays the call."""
 
 
-def check_grpc() -> None:
-    """Raise WrongContext in a process that was forked while gRPC was in use, where gRPC does not
-    work."""
-    if _fork.is_damaged:
-        raise WrongContext(
-            "gRPC was in use when this process was forked, and does not work in it: close clients "
-            "and nodes before the fork, make them in the forked processes only, or start these "
-            'with multiprocessing\'s "spawn" or "forkserver"'
-        )
-
-
 def open_channel(
-    address: str,
-    options: Options = PEER_OPTIONS,
-    certificates: Certificates | None = None,
-    operations: PendingOperations | None = None,
+    address: str, options: Options = PEER_OPTIONS, certificates: Certificates | None = None
 ) -> grpc.aio.Channel:
     """Open a channel to ``HOST:PORT`` for a single attempt. Use :class:`NodeChannel` for several
-    calls. Without ``certificates``, it uses clear text. ``operations`` tracks its operations.
+    calls. Without ``certificates``, it uses clear text.
 
     Raises:
         WrongContext: this process was forked from one that was using gRPC.
     """
     check_grpc()
     target = routes.get(address, address)
-    credentials = None
-    if certificates is not None:
-        credentials, options = _secured(address, options, certificates)
-    if operations is not None:
-        channel = operations.open_channel(target, options, credentials)
-        if channel is not None:
-            return channel
     # TID251 keeps these functions of gRPC out of all other modules.
-    if credentials is None:
-        return grpc.aio.insecure_channel(target, options)  # noqa: TID251
-    return grpc.aio.secure_channel(target, credentials, options)  # noqa: TID251
+    if certificates is None:
+        return registered(grpc.aio.insecure_channel(target, options))  # noqa: TID251
+    secured = _secured(address, options, certificates)
+    return registered(grpc.aio.secure_channel(target, *secured))  # noqa: TID251
 
 
 def _secured(address: str, options: Options, certificates: Certificates) -> tuple[Any, Any]:
@@ -255,7 +230,8 @@ def listen_at(
     try:
         _try_to_bind(address)
         limit = (("grpc.max_allowed_incoming_connections", max_connections),)
-        server = grpc.aio.server(options=SERVER_OPTIONS + (limit if max_connections else ()))
+        options = SERVER_OPTIONS + (limit if max_connections else ())
+        server = registered(grpc.aio.server(options=options))
         if certificates is None:
             return Endpoint(server, server.add_insecure_port(address))
         credentials = _server_credentials(certificates)
@@ -330,25 +306,19 @@ class NodeChannel:
         address: str,
         options: Options = PEER_OPTIONS,
         certificates: Certificates | None = None,
-        operations: PendingOperations | None = None,
     ) -> None:
-        """With ``operations``, :meth:`close` waits until gRPC has no more work for the event loop.
-        Do not use ``channel_ready`` then: closing does not end its watch, even a cancelled one."""
         self.diagnosis = diagnosis_of(address, certificates)
         self._certificates = certificates
         self._address = address
         self._options = options
         self._is_name = not is_ip_address(address.rpartition(":")[0])
         self._draining: set[asyncio.Task[None]] = set()
-        self._operations = operations
         self._closed = False
         self._open()
 
     def _open(self) -> None:
         self._loaded = self._certificates and self._certificates.current()
-        self._channel: Any = open_channel(
-            self._address, self._options, self._certificates, self._operations
-        )
+        self._channel: Any = open_channel(self._address, self._options, self._certificates)
         self._opened_s = time.monotonic()
 
     def current(self) -> Any:
@@ -383,8 +353,6 @@ class NodeChannel:
         if self._draining:
             await asyncio.wait(self._draining)
         await self._channel.close()
-        if self._operations is not None:
-            await self._operations.wait()
 
 
 async def _drain(channel: Any) -> None:
@@ -393,72 +361,3 @@ async def _drain(channel: Any) -> None:
     except asyncio.CancelledError:
         await channel.close()
         raise
-
-
-class _Fork:
-    """Detects forks while gRPC is in use.
-
-    The threads of gRPC do not exist in the child process. This does not matter if gRPC has shut
-    down before the fork, which it does when its last object is deleted. Otherwise its calls would
-    never end in the child, and deleting the last object would wait for a missing thread.
-    """
-
-    def __init__(self) -> None:
-        self.is_damaged = False
-        self._was_in_use = False
-        self._is_used_by_others = False
-        self._kept: list[object] = []
-
-    def before(self) -> None:
-        self._was_in_use = False
-        if is_grpc_polling():
-            # Objects of closed clients may wait in an idle loop, or for the garbage collector.
-            GRPC_LOOPS.clear()
-            gc.collect()
-            self._was_in_use = any(type(each).__name__ in _IN_USE for each in gc.get_objects())
-        if self._was_in_use or self._is_used_by_others:
-            return
-        # The threads of gRPC end shortly after its last object is deleted.
-        limit_s = time.monotonic() + _SHUTDOWN_S
-        while is_grpc_polling() or _has_threads():
-            if time.monotonic() > limit_s:
-                self._was_in_use = is_grpc_polling()
-                self._is_used_by_others = not self._was_in_use
-                return
-            time.sleep(0.001)
-
-    def after_in_child(self) -> None:
-        # After a fork without Python's hooks, the threads of the parent are still listed.
-        if self._was_in_use or is_grpc_polling():
-            self.is_damaged = True
-            self._kept += (each for each in gc.get_objects() if _is_from_grpc(type(each)))
-
-
-_SHUTDOWN_S: Final = 2.0
-
-_IN_USE: Final = frozenset({"AioChannel", "AioServer", "_AioCall"})
-"""The types of ``grpc.aio`` that keep gRPC in use."""
-
-_NATIVE_THREADS: Final = frozenset(
-    {"event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown"}
-)
-"""The last one holds the lock of gRPC's start, for which a forked process would wait for ever."""
-
-
-def _is_from_grpc(kind: type) -> bool:
-    return str(kind.__module__).startswith("grpc.") or grpc.aio.Channel in kind.__mro__
-
-
-def _has_threads() -> bool:
-    """Return whether gRPC has native threads, which Python does not list. This works only on
-    Linux."""
-    with contextlib.suppress(OSError):
-        for thread in Path("/proc/self/task").iterdir():
-            with contextlib.suppress(OSError):
-                if (thread / "comm").read_text().strip() in _NATIVE_THREADS:
-                    return True
-    return False
-
-
-_fork = _Fork()
-at_fork(before=_fork.before, after_in_child=_fork.after_in_child)

@@ -5,17 +5,12 @@ the process is gone. A loop of uvloop has a buffer of 250 KiB. So while gRPC is 
 client leaves its loop to the next one. A loop has one client at a time, and no thread while idle.
 """
 
-import threading
 from asyncio import AbstractEventLoop
 from typing import Final
 
+from quorumlog.net.grpc_use import is_grpc_in_use
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.program_end import at_program_end, is_program_ending
-
-
-def is_grpc_polling() -> bool:
-    """Return whether the thread is running that ``grpc.aio`` has while it is in use."""
-    return any("_poll_wrapper" in thread.name for thread in threading.enumerate())
 
 
 class GrpcLoopPool:
@@ -33,7 +28,7 @@ class GrpcLoopPool:
 
     def put(self, loop: AbstractEventLoop) -> None:
         self._idle.append(loop)
-        if is_program_ending() or not is_grpc_polling():
+        if is_program_ending() or not is_grpc_in_use():
             self.clear()
 
     def clear(self) -> None:
@@ -48,5 +43,7 @@ class GrpcLoopPool:
 
 
 GRPC_LOOPS: Final = GrpcLoopPool()
-at_fork(after_in_child=GRPC_LOOPS.disown)
+# An idle loop may refer to objects of gRPC. Python calls the newest `before` hook first, so they
+# are released when `grpc_use.py` looks for them.
+at_fork(before=GRPC_LOOPS.clear, after_in_child=GRPC_LOOPS.disown)
 at_program_end(GRPC_LOOPS.clear, is_last=True)

@@ -16,7 +16,8 @@ from quorumlog.client.arguments import checks_arguments
 from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, TimedOut, Unavailable
 from quorumlog.net.addresses import parse_address
-from quorumlog.net.channels import check_grpc, listen_at
+from quorumlog.net.channels import listen_at
+from quorumlog.net.grpc_use import check_grpc
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates, outgoing
 from quorumlog.net.tls.settings import Tls, check_mode

@@ -41,7 +41,6 @@ from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.format.compression import DEFAULT_LEVEL
-from quorumlog.net.loop_pool import GRPC_LOOPS
 from quorumlog.runtime.affinity import at_fork, check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.checks import many_records
@@ -109,14 +108,17 @@ class Client(Coordinator):
         self._new_connector = (
             connector.reopen if isinstance(connector, AddressedConnector) else None
         )
-        self._make_background = partial(
-            BackgroundLoop,
-            reopens_handles=self._new_connector is not None,
-            has_direct_calls=isinstance(connector, AddressedConnector)
-            and connector.has_direct_calls,
-            pool=None if isinstance(connector, AddressedConnector) else GRPC_LOOPS,
-            borrow=connector.node_thread if isinstance(connector, AddressedConnector) else None,
-        )
+        if isinstance(connector, AddressedConnector):
+            self._make_background = partial(
+                BackgroundLoop,
+                reopens_handles=self._new_connector is not None,
+                has_direct_calls=connector.has_direct_calls,
+                borrow=connector.node_thread,
+            )
+        else:
+            from quorumlog.net.loop_pool import GRPC_LOOPS
+
+            self._make_background = partial(BackgroundLoop, pool=GRPC_LOOPS)
         self._background = self._make_background(self._client._close_dropped)
         if self._new_connector is not None:
             _directory_clients.add(self)

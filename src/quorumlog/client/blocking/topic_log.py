@@ -18,7 +18,6 @@ from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.net.loop_pool import GRPC_LOOPS
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     Appended,
@@ -115,6 +114,8 @@ class ConnectedTopicLog(TopicLog):
 
     def __init__(self, client: AsyncClient, topic: str) -> None:
         self._client = client
+        from quorumlog.net.loop_pool import GRPC_LOOPS  # not at the top: only gRPC needs it
+
         background = BackgroundLoop(client.close, pool=GRPC_LOOPS)
         super().__init__(AsyncTopicLog(self._client, topic), background)
 

@@ -20,7 +20,8 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.gateway.services import GatewayServices, NewClient
 from quorumlog.net.addresses import parse_address
-from quorumlog.net.channels import Endpoint, check_grpc, listen_at
+from quorumlog.net.channels import Endpoint, listen_at
+from quorumlog.net.grpc_use import check_grpc
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.config import NodeConfig
