@@ -50,6 +50,20 @@ def test_the_log_is_closed_when_its_application_is_deleted(on_disk, tmp_path):
     wait_for("the log is closed", lambda: can_open(tmp_path / "application_events"))
 
 
+def test_close_raises_the_error_of_the_cleaner_thread(monkeypatch):
+    application = Application[UUID]()
+    kind = type(application.recorder._log)
+    close = kind.close
+
+    def fail(log):
+        close(log)
+        raise LookupError
+
+    monkeypatch.setattr(kind, "close", fail)
+    with pytest.raises(LookupError):
+        application.close()
+
+
 def test_a_subscription_is_collected_during_an_append():
     with Application[UUID]() as application:
         subscription = ApplicationSubscription(application)

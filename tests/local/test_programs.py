@@ -137,9 +137,91 @@ def test_a_function_of_atexit_connects(run, address):
 
 
 @everywhere
+def test_a_client_works_in_an_atexit_function_that_is_older_than_the_import(run, address):
+    program = """
+import atexit, sys
+atexit.register(lambda: print(table.get("key").value.decode(), is_program_ending()))
+
+import quorumlog
+from quorumlog.runtime.program_end import at_program_end, is_program_ending
+at_program_end(lambda: print("ended"))
+table = quorumlog.connect(sys.argv[1]).table(sys.argv[2])
+table.put("key", b"served")
+"""
+    assert run(program, address) == ["served False", "ended"]
+
+
+FORK = """
+import asyncio, os, signal, warnings
+os.environ["GRPC_VERBOSITY"] = "ERROR"
+warnings.simplefilter("ignore", DeprecationWarning)  # of a fork with threads
+
+def serve_in_child():
+    if not os.fork():
+        signal.alarm(40)
+        try:
+            asyncio.run(serve_async())
+        except quorumlog.errors.WrongContext:
+            print("refused")
+        sys.stdout.flush()
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+BEFORE_FORK = {
+    "closed client with streams": ("serve(); serve_in_child()", "served"),
+    "channel of the program": (
+        """
+import grpc.aio
+async def parent():
+    async with grpc.aio.insecure_channel(address):
+        serve()
+        serve_in_child()
+asyncio.run(parent())
+""",
+        "refused",
+    ),
+    "open client, and renamed threads": (
+        """
+with quorumlog.connect(address) as client:
+    client.list_topics()
+    for thread in threading.enumerate():
+        thread.name = "renamed"
+    serve_in_child()
+""",
+        "refused",
+    ),
+}
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("case", BEFORE_FORK)
+def test_a_child_uses_a_cluster_unless_grpc_was_in_use_at_the_fork(run, case):
+    program, outcome = BEFORE_FORK[case]
+    assert run(SERVICE + FORK + program, "cluster") == [outcome]
+
+
+@everywhere
 def test_clients_work_under_gevent_with_real_threads(run, address):
     pytest.importorskip("gevent")
     assert run(GEVENT + SERVICE + "main()", address) == ["served"]
+
+
+def test_embedded_logs_work_if_gevent_has_replaced_the_threads(run):
+    pytest.importorskip("gevent")
+    program = """
+from gevent import monkey, sleep
+monkey.patch_all()
+import quorumlog
+from eventsourcing.application import Application
+
+with quorumlog.open("log", fsync=0.001) as log:
+    log.append(b"value")
+    sleep(0.01)
+Application({"PERSISTENCE_MODULE": "quorumlog.eventsourcing", "QUORUMLOG_PATH": "."}).close()
+quorumlog.open("application_events").close()
+print("served")
+"""
+    assert run(program, "") == ["served"]
 
 
 def test_gevent_needs_no_uvloop(run):

@@ -11,8 +11,7 @@ that at any point of any thread, even while the thread holds a lock that the clo
 
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Lock, Thread, get_ident
 from typing import Final
