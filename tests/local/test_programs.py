@@ -209,14 +209,13 @@ def test_clients_work_under_gevent_with_real_threads(run, address):
 def test_embedded_logs_work_if_gevent_has_replaced_the_threads(run):
     pytest.importorskip("gevent")
     program = """
-from gevent import monkey, sleep
+from gevent import monkey
 monkey.patch_all()
 import quorumlog
 from eventsourcing.application import Application
 
-with quorumlog.open("log", fsync=0.001) as log:
+with quorumlog.open("log", fsync="interval") as log:
     log.append(b"value")
-    sleep(0.01)
 Application({"PERSISTENCE_MODULE": "quorumlog.eventsourcing", "QUORUMLOG_PATH": "."}).close()
 quorumlog.open("application_events").close()
 print("served")

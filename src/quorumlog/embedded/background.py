@@ -17,7 +17,7 @@ from quorumlog.errors import (
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Disk
-from quorumlog.runtime.unpatched import Empty, SimpleQueue
+from quorumlog.runtime.unpatched import Empty, SimpleQueue, thread_queue
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction_pass import OnRemoved
@@ -64,7 +64,7 @@ class Syncer:
     def __init__(self, sync: Callable[[], None], interval_s: float) -> None:
         self._sync = sync
         self._interval_s = interval_s
-        self._messages: SimpleQueue[bool] = SimpleQueue()
+        self._messages: SimpleQueue[bool] = thread_queue()
         """True: something was written. False: end the thread."""
         self._is_due = False
         self._thread = Thread(target=self._run, name="quorumlog-fsync", daemon=True)

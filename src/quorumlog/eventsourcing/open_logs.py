@@ -20,7 +20,7 @@ from quorumlog.eventstore.ports import EventLog
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.latch import Latch
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.unpatched import SimpleQueue
+from quorumlog.runtime.unpatched import SimpleQueue, thread_queue
 
 _log = get_logger(__name__)
 
@@ -57,7 +57,7 @@ class OpenLogs:
         """The cleaner does not need this lock, so a finalizer can wait for it during an open."""
         self._cleaner: Thread | None = None
         # Unlike other queues, this one may be used in a finalizer.
-        self._requests: SimpleQueue[_CloseRequest] = SimpleQueue()
+        self._requests: SimpleQueue[_CloseRequest] = thread_queue()
         self._logs: dict[str, SharedLog] = {}
         self.released: deque[SharedLog] = deque()
         """Append a log here once for each call of ``open`` that returned it. The garbage collector

@@ -15,6 +15,7 @@ from typing import Final, NoReturn, Protocol
 
 from quorumlog.errors import WrongContext
 from quorumlog.runtime.cpython import forget_unfinished_imports
+from quorumlog.runtime.unpatched import greenlet_library
 
 _forks = 0
 """The number of forks between the first process of the program and this one."""
@@ -175,14 +176,9 @@ def check_running(subject: str) -> None:
 def check_threads(subject: str) -> None:
     """Raise WrongContext if threads do not run, as during shutdown or with gevent."""
     check_running(subject)
-    for library, module, name, threads in (
-        ("gevent", "gevent.monkey", "is_module_patched", "threading"),
-        ("eventlet", "eventlet.patcher", "is_monkey_patched", "thread"),
-    ):
-        is_patched = getattr(sys.modules.get(module), name, None)
-        if is_patched is not None and is_patched(threads):
-            raise WrongContext(
-                f"{subject} needs real threads, and {library} has replaced them: "
-                f"run it in a process without {library}'s monkey patching (gunicorn: "
-                "--worker-class gthread, Celery: --pool prefork or threads)"
-            )
+    if library := greenlet_library():
+        raise WrongContext(
+            f"{subject} needs real threads, and {library} has replaced them: "
+            f"run it in a process without {library}'s monkey patching (gunicorn: "
+            "--worker-class gthread, Celery: --pool prefork or threads)"
+        )

@@ -17,7 +17,7 @@ from weakref import WeakSet
 from quorumlog.runtime.calling_thread import call_soon_if_open, mark_loop_thread
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.latch import Latch
-from quorumlog.runtime.log_relay import guard_handlers, relaying
+from quorumlog.runtime.log_relay import relaying
 from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.unpatched import original
 from quorumlog.signal_handlers import reraise_interruption
@@ -73,7 +73,6 @@ class LoopThread:
         self._is_reusable = False
         self._generators: WeakSet[AsyncGenerator[Any, Any]] = WeakSet()
         idle_loop = pool.take() if pool else None
-        guard_handlers()
         with relaying():  # asyncio logs here, and a handler would start the client again
             self.loop = idle_loop or new_event_loop()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
