@@ -53,7 +53,7 @@ async def test_records_for_many_partitions_share_the_message_after_an_answer():
 
 
 @simulated
-async def test_a_round_takes_all_held_batches_with_the_records_that_they_got_meanwhile():
+async def test_a_window_takes_all_held_batches_with_the_records_that_they_got_meanwhile():
     count = 40
     cluster = HookedCluster(nodes=1)
     partitions = cluster.add_topic("t", count)

@@ -4,7 +4,7 @@ import asyncio
 
 from quorumlog.api.writing.produce_request import UNCOUNTED_BYTES
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producing.link import ROUND_MESSAGE_BYTES
+from quorumlog.client.producing.link import WINDOW_MESSAGE_BYTES
 from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import Overloaded
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
@@ -57,7 +57,7 @@ async def test_a_large_batch_is_sent_alone_and_in_order() -> None:
     async with client_of(cluster) as client:
         producers = await producers_of(client, 5)
         cluster.packed.clear()
-        values = [b"a", b"b", bytes(ROUND_MESSAGE_BYTES), b"c", b"d"]
+        values = [b"a", b"b", bytes(WINDOW_MESSAGE_BYTES), b"c", b"d"]
         sends = [each.send(value) for each, value in zip(producers, values, strict=True)]
         await asyncio.gather(*sends)
     assert cluster.packed == [2, 1, 2]
@@ -77,15 +77,15 @@ async def test_full_batches_share_only_small_messages() -> None:
 
 
 @simulated
-async def test_a_node_need_not_count_the_requests_of_the_largest_round_message() -> None:
+async def test_a_node_need_not_count_the_requests_of_the_largest_window_message() -> None:
     cluster = HookedCluster(nodes=1)
     cluster.add_topic(topic := "t" * 200)
     messages = cluster.record("ProduceStream")
     async with client_of(cluster) as client:
         producers = [client.producer(topic) for _ in range(MAX_PACKED_REQUESTS)]
         await send_together(producers, b"first")
-        await send_together(producers, bytes(ROUND_MESSAGE_BYTES // MAX_PACKED_REQUESTS - 10))
-    assert ROUND_MESSAGE_BYTES < messages[-1].ByteSize() < UNCOUNTED_BYTES
+        await send_together(producers, bytes(WINDOW_MESSAGE_BYTES // MAX_PACKED_REQUESTS - 10))
+    assert WINDOW_MESSAGE_BYTES < messages[-1].ByteSize() < UNCOUNTED_BYTES
 
 
 @simulated

@@ -1,15 +1,15 @@
 """One ``ProduceStream`` per node, shared by all producers and partitions of a client.
 
 Each message wakes the leader and its followers, and makes each of them flush. That costs far more
-than a record. So a link sends in *rounds*: it takes a batch from every sender that has one, and
-then *holds* further batches until the node has answered half of the round. Meanwhile records
-collect in the open batches. This is group commit across partitions:
+than a record. So a link takes a batch from every sender that has one. These are its *send window*,
+and it *holds* further batches until the node has answered half of them. Meanwhile records collect
+in the open batches. This is group commit across partitions:
 
     records   a     b  c  d       e
     link      [a]---------->[b c d]---------->[e]
                      answer to a      answers to two of b, c and d
 
-Records on an idle link are sent at once. The longer a node takes to answer, the larger the rounds
+Records on an idle link are sent at once. The longer a node takes to answer, the larger the windows
 and their batches become, and the fewer. Waiting for all answers would let the slowest partition set
 the pace. A hold also ends when a batch is full, and at a timeout, so partitions that do not answer
 cannot stop the others.
@@ -29,7 +29,7 @@ from quorumlog.protocol.leader_watch import Partition, Wait
 from quorumlog.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
-ROUND_MESSAGE_BYTES: Final = 192 * 1024
+WINDOW_MESSAGE_BYTES: Final = 192 * 1024
 """Open batches share a message up to this size. With their other fields, it stays below 256 KiB,
 above which a node has to count the requests before it parses them."""
 
@@ -38,7 +38,7 @@ HOLD_PER_REQUEST_S: Final = 0.005
 MAX_HOLD_S: Final = 0.5
 """A hold times out after ``HOLD_PER_REQUEST_S`` for each request that follows the newest answered
 one, but within these bounds. If there are many, the node is slow and not only a partition, so
-another round would only wait there."""
+another window would only wait there."""
 
 Answer = pb.ProduceResponse | QuorumlogError
 """The response to a request, or the error that ended the stream before it."""
@@ -69,7 +69,7 @@ class ProduceLink:
     """A stream to one node. It takes batches from senders, and matches responses by id.
 
     A link is used until its stream breaks. Then each request without a response gets the error, and
-    a new link is opened. The requests of a round share messages, if the node has reported that it
+    a new link is opened. The requests of a window share messages, if the node has reported that it
     accepts this. The link needs no limit of its own, because each partition has at most five
     batches in flight.
     """
@@ -80,19 +80,19 @@ class ProduceLink:
         self._stream = stream
         self._loop = asyncio.get_running_loop()
         self._offers: OrderedDict[Sender, ProducerBatch] = OrderedDict()
-        """The batches for the next round, in the order of their turns."""
+        """The batches for the next window, in the order of their turns."""
         self._unanswered: dict[int, tuple[Sender, ProducerBatch, int, float]] = {}
         """By request id: the sender, and the arguments of its ``answered``."""
         self._next_request_id = 1
         self._newest_answered_id = 0
-        self._round_first_id = 1
-        self._is_round_complete = True
-        """False between the messages of a round."""
+        self._window_first_id = 1
+        self._is_window_complete = True
+        """False between the messages of a window."""
         self._awaited_answers = 0.0
-        """Half of the requests of the newest round, minus the answers to it."""
+        """Half of the requests of the newest window, minus the answers to it."""
         self._is_holding = False
         self._hold_timer: asyncio.TimerHandle | None = None
-        self._message_bytes = ROUND_MESSAGE_BYTES
+        self._message_bytes = WINDOW_MESSAGE_BYTES
         self._node_takes_packed = False
         self._wakeup = Wakeup()
         self._reader = tasks.start(self._receive(), f"produce-receive-{address}")
@@ -101,9 +101,9 @@ class ProduceLink:
             after_cancellation(task, lambda: self.broken is None, self._on_cancelled)
 
     def offer(self, sender: Sender, batch: ProducerBatch) -> None:
-        """Take ``batch`` in the next round. The link must not be broken.
+        """Take ``batch`` in the next window. The link must not be broken.
 
-        A round begins in a later turn of the event loop, so the records of this turn share it. A
+        A window begins in a later turn of the event loop, so the records of this turn share it. A
         sealed batch gains nothing by waiting, and ends the hold. It keeps its turn, so that busy
         partitions cannot starve the others.
         """
@@ -178,7 +178,7 @@ class ProduceLink:
             self.break_off(error)
 
     def _next_message(self) -> pb.ProduceRequest:
-        """Take as many batches as fit into a message. The last one of a round begins the hold."""
+        """Take as many batches as fit into a message. The last one of a window begins the hold."""
         message = pb.ProduceRequest()
         most = MAX_PACKED_REQUESTS
         if not self._node_takes_packed:
@@ -204,11 +204,11 @@ class ProduceLink:
             self._unanswered[request_id] = sender, batch, sender.take(batch, request), sent_s
             count += 1
         self._next_request_id += count
-        if self._is_round_complete:
-            self._round_first_id, self._awaited_answers = first_id, 0.0
+        if self._is_window_complete:
+            self._window_first_id, self._awaited_answers = first_id, 0.0
         self._awaited_answers += count / 2
-        self._is_round_complete = not offers
-        self._is_holding = self._is_round_complete and self._awaited_answers > 0
+        self._is_window_complete = not offers
+        self._is_holding = self._is_window_complete and self._awaited_answers > 0
         return message
 
     async def _receive(self) -> None:
@@ -231,9 +231,9 @@ class ProduceLink:
                 sender.answered(batch, attempt, sent_s, response)
                 if request_id > self._newest_answered_id:
                     self._newest_answered_id = request_id
-                if request_id >= self._round_first_id:
+                if request_id >= self._window_first_id:
                     self._awaited_answers -= 1
-        # Last, so that the tasks which these answers wake add their next records to the round.
+        # Last, so that the tasks which these answers wake add their next records to the window.
         if self._is_holding and self._awaited_answers <= 0:
             self._end_hold()
 

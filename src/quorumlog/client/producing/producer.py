@@ -4,7 +4,7 @@ A record takes this way::
 
     Producer          encodes it, reserves space in the buffer, and chooses its partition
     PartitionSender   collects it in a batch, finds the leader, and retries
-    ProduceLink       carries the batches of all partitions to one node, in rounds
+    ProduceLink       carries the batches of all partitions to one node, in send windows
 
 The *layout* is the id of the topic and its number of partitions. A single record has a fast path
 without any ``await`` (``_ready_record``, ``_add``). If the layout is unknown or stale, or the

@@ -1,4 +1,4 @@
-"""Steady loads on a node that is far away, slow or overloaded: latency, and size of the rounds."""
+"""Steady loads on a node that is far away, slow or overloaded: latency, and size of the windows."""
 
 import asyncio
 import random
@@ -110,7 +110,7 @@ async def test_a_distant_client_keeps_all_partitions_busy(partitions, records_pe
 
 
 @simulated
-async def test_a_round_of_a_hundred_records_of_1_kib_is_one_message():
+async def test_a_window_of_a_hundred_records_of_1_kib_is_one_message():
     node = TimedNode(round_trip_s=0.02)
     await latencies_s(node, 100, 5_000, seconds=0.1, value=bytes(1024))
     assert len(node.messages) <= 7
@@ -121,7 +121,7 @@ async def test_a_round_of_a_hundred_records_of_1_kib_is_one_message():
 @simulated
 async def test_a_slower_node_gets_fewer_and_larger_messages_and_batches(cost):
     share = {"message_s": 1, "batch_s": 1 / 100}[cost]
-    nodes = [TimedNode(0.001, **{cost: share * round_s}) for round_s in (0.01, 0.08, 0.2)]
+    nodes = [TimedNode(0.001, **{cost: share * window_s}) for window_s in (0.01, 0.08, 0.2)]
     for node in nodes:
         await latencies_s(node, 100, 2_000, seconds=1)
     messages = [len(node.messages) for node in nodes]
@@ -140,7 +140,7 @@ async def test_slow_partitions_do_not_set_the_pace_of_the_others():
 
 
 @simulated
-async def test_a_round_of_only_slow_partitions_holds_the_others_for_a_limited_time():
+async def test_a_window_of_only_slow_partitions_holds_the_others_for_a_limited_time():
     node = TimedNode(round_trip_s=0.001, slow_partitions=range(1, 300))
     now_s = asyncio.get_running_loop().time
     async with client_of(cluster_with(node, 300)) as client, client.producer("t") as producer:
