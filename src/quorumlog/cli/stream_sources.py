@@ -126,14 +126,14 @@ class DirectorySource:
         return decode_versioned(batch.header, batch.body, self._first)
 
     async def _batches(self, position: int, reverse: bool = False) -> AsyncIterator[Batch]:
-        """The batches from the one with ``position`` on. Ctrl-C can cancel between two reads."""
+        """The batches from the one with ``position`` on."""
         if not self._first <= position < self._end:
             return
         log = self._follower._log
         index = log.index_of_offset(position)
         reads = self._before(index + 1) if reverse else log.stream(index, _READ_BYTES)
         for batches in reads:
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # the reads block, so Ctrl-C can cancel only here
             for batch in batches:
                 yield batch
 

@@ -185,6 +185,7 @@ class RecordRunner:
             self._dispatch()
             if self._is_at_end and self._is_idle():
                 return self.end()
+            # With a backlog, neither wait of this loop suspends, so no handler would start.
             await asyncio.sleep(0)
             await self._until(self._is_idle if self._is_at_end else self._has_room, _CHECK_S)
 

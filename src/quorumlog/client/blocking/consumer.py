@@ -13,9 +13,8 @@ from itertools import chain
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.consumer import Consumer
-from quorumlog.client.consuming.finished import Finished
 from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.consuming.record_source import (

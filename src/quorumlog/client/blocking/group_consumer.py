@@ -18,8 +18,7 @@ from typing import Any, Generic, Self
 
 from quorumlog.client.arguments import seconds
 from quorumlog.client.blocking.consumer import Batches
-from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.finished import Finished
+from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.record_source import in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch

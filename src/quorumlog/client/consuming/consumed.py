@@ -2,7 +2,7 @@
 
 import weakref
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
@@ -14,6 +14,7 @@ from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
+from quorumlog.runtime import checks
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
@@ -330,3 +331,30 @@ def _needs_records(value: object) -> NoReturn:
 async def prepare_codec(codec: Codec[Any] | None) -> None:
     if isinstance(codec, RecordCodec) and codec.prepare is not None:
         await codec.prepare()
+
+
+Finished = (
+    ConsumedRecord[Any] | ConsumedBatch[Any] | Collection[ConsumedRecord[Any] | ConsumedBatch[Any]]
+)
+"""The argument of ``commit``: the records that a program has finished."""
+
+
+def offsets_after(records: Finished) -> dict[str, dict[int, int]]:
+    """Return the offset after the newest of ``records``, by topic and partition."""
+    items: Collection[object] = [records]
+    # No iterator: the event loop would run it, and it may read a synchronous consumer.
+    if isinstance(records, Collection) and not isinstance(records, ConsumedRecord | str | bytes):
+        items = records
+    offsets: dict[str, dict[int, int]] = {}
+    for item in items:
+        if isinstance(item, ConsumedRecord):
+            after = item.offset + 1
+        elif isinstance(item, ConsumedBatch):
+            after = item.next_offset
+        else:
+            raise checks.wrong_type(
+                "records", "a consumed record or batch, or a list of them", item
+            )
+        in_topic = offsets.setdefault(item.topic, {})
+        in_topic[item.partition] = max(after, in_topic.get(item.partition, 0))
+    return offsets

@@ -13,8 +13,7 @@ from typing import Final, Generic
 
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
-from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.finished import Finished, offsets_after
+from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.offset_lists import OffsetLists
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.consuming.record_pages import RecordPage

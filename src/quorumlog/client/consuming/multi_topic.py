@@ -14,8 +14,8 @@ from types import TracebackType
 from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.consuming.consumed import Finished, offsets_after
 from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
-from quorumlog.client.consuming.finished import Finished, offsets_after
 from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, Wakeup
 from quorumlog.client.consuming.topic_finder import TopicFinder

@@ -11,13 +11,12 @@ from math import inf
 from typing import Any, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.finished import Finished, offsets_after
+from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.handling import Ending, Handling
 from quorumlog.client.consuming.record_source import AsyncBatches, in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS
-from quorumlog.client.groups.callbacks import Callback as Callback
-from quorumlog.client.groups.callbacks import Callbacks as Callbacks
+from quorumlog.client.groups.member import Callback as Callback
+from quorumlog.client.groups.member import Callbacks as Callbacks
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs

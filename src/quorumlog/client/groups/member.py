@@ -33,7 +33,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
@@ -120,6 +120,21 @@ class Rebalance(NamedTuple):
 
     kind: Literal["assigned", "revoked", "lost"]
     partitions: list[TopicPartition]
+
+
+Callback = Callable[[list[TopicPartition]], object]
+
+
+class Callbacks(NamedTuple):
+    """The program's callbacks, with a field for each kind of ``Rebalance``."""
+
+    assigned: Callback | None
+    revoked: Callback | None
+    lost: Callback | None
+
+    def call(self, rebalance: Rebalance) -> object:
+        callback = getattr(self, rebalance.kind)
+        return None if callback is None else callback(list(rebalance.partitions))
 
 
 @dataclass(slots=True, eq=False)

@@ -5,9 +5,8 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.client.consuming.work import TopicSource
-from quorumlog.client.groups.callbacks import Callbacks
 from quorumlog.client.groups.joining import can_join_again
-from quorumlog.client.groups.member import Member, Rebalance
+from quorumlog.client.groups.member import Callbacks, Member, Rebalance
 from quorumlog.errors import AssignmentLost, QuorumlogError, WrongContext
 from quorumlog.handlers.runner import READ_RECORDS
 from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner
