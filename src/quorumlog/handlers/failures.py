@@ -1,6 +1,5 @@
 """What the exception of a handler says about its record, and how it is described."""
 
-import traceback
 from collections.abc import Iterator, Mapping
 
 from quorumlog.errors import (
@@ -16,7 +15,7 @@ from quorumlog.errors import (
     UnknownTopic,
     UnreviewedLoss,
 )
-from quorumlog.runtime.logger import error_text, text_of
+from quorumlog.runtime.logger import text_of
 from quorumlog.types import RECORD_ID, SUBJECT
 
 
@@ -95,16 +94,3 @@ def is_personal(headers: Mapping[str, object]) -> bool:
 
 def with_message(error: BaseException) -> str:
     return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
-
-
-def without_records(error: BaseException) -> str:
-    """Describe ``error`` for the log, without a message that could quote a record.
-
-    A ``KeyError`` keeps its key if that is a literal of the code, and so no part of a record.
-    """
-    if type(error) is KeyError and len(error.args) == 1 and type(error.args[0]) is str:
-        key = error.args[0]
-        for frame, _ in traceback.walk_tb(error.__traceback__):
-            if any(type(literal) is str and literal == key for literal in frame.f_code.co_consts):
-                return with_message(error)
-    return error_text(error)

@@ -11,10 +11,11 @@ from typing import Final
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.handlers.defaults import DEFAULT_BATCH_WAIT_S
-from quorumlog.handlers.failures import with_message, without_records
+from quorumlog.handlers.failures import with_message
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.backoff import delay_after
+from quorumlog.runtime.logger import error_text
 from quorumlog.scalars import convert_fields
 
 MAX_CONCURRENCY: Final = 10_000
@@ -55,7 +56,7 @@ class WorkOptions:
 
     def describe(self, error: BaseException) -> str:
         """The error of a handler, for the log."""
-        return with_message(error) if self.log_messages else without_records(error)
+        return with_message(error) if self.log_messages else error_text(error)
 
 
 @dataclass(frozen=True, slots=True)

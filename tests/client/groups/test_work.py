@@ -228,7 +228,9 @@ def test_messages_that_may_quote_a_record_are_logged_only_on_request(log_message
 
     fail()
     first, second = (each for each in caplog.records if each.event == "job_failed")
-    assert first.values["error"] == "KeyError: 'customer_id'"
-    assert first.exc_text.endswith("\nKeyError: 'customer_id'")
+    error = "KeyError: 'customer_id'" if log_messages else "KeyError"
+    assert first.values["error"] == error
+    assert first.exc_text.endswith(f"\n{error}")
+    assert 'return {}["customer_id"]' in first.exc_text
     assert ("KeyError: 'secret'" in second.exc_text) == log_messages
     assert ("secret" in second.getMessage()) == ("secret" in caplog.text) == log_messages
