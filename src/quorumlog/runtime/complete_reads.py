@@ -40,21 +40,31 @@ class _End:
     """Whether a generator has ended without an exception."""
 
     is_regular = False
+    is_reading = False
+    """An asynchronous generator has begun and not ended. It can also end before it begins."""
 
     def watch(self, items: Generator[T, None, None]) -> Generator[T, None, None]:
         yield from items
         self.is_regular = True
 
     async def watch_async(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
-        async for item in items:
-            yield item
-        self.is_regular = True
+        try:
+            self.is_reading = True
+            async for item in items:
+                yield item
+            self.is_regular = True
+        finally:
+            self.is_reading = False
 
     async def watch_pages(self, pages: AsyncIterator[Iterable[T]]) -> AsyncIterator[T]:
-        async for page in pages:
-            for item in page:
-                yield item
-        self.is_regular = True
+        try:
+            self.is_reading = True
+            async for page in pages:
+                for item in page:
+                    yield item
+            self.is_regular = True
+        finally:
+            self.is_reading = False
 
     def check(self) -> None:
         if not self.is_regular:
@@ -94,20 +104,22 @@ class _AsyncRead(AsyncGenerator[Any, None]):
         self._end = _End()
         self._pacer = Pacer()
         self._source: AsyncGenerator[Any, None] = source
-        self._items: AsyncGeneratorType[Any, None] = watch(self._end, source)
+        self._items: AsyncGenerator[Any, None] = watch(self._end, source)
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        if self._items.ag_frame is None:
-            self._end.check()
         pacer = self._pacer
         pacer.unchecked -= 1
-        if pacer.unchecked < 0:
-            return self._next_after_pause()
+        if pacer.unchecked < 0 or not self._end.is_reading:
+            return self._checked_next()
         return self._items.asend(None)
 
-    async def _next_after_pause(self) -> Any:
+    async def _checked_next(self) -> Any:
         await self._pacer.pace()  # outside of the generator, which a cancellation would end
-        return await self._items.asend(None)
+        try:
+            return await self._items.asend(None)
+        except StopAsyncIteration:
+            self._end.check()
+            raise
 
     async def asend(self, value: None) -> Any:
         return await anext(self)
