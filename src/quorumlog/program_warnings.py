@@ -1,4 +1,9 @@
-"""Warnings that point at the line of the program, however deep in the library they arise."""
+"""Warnings that point at the line of the program, however deep in the library they arise.
+
+``warnings.warn`` can skip the frames of a package only from Python 3.12 on, so this module counts
+them. Of the program's frame it reads the module, file and line, as ``warnings`` does. A wrong
+result misplaces or omits a warning, and changes no data.
+"""
 
 import inspect
 import sys
@@ -48,7 +53,11 @@ def warn_of_deprecation(message: str) -> None:
 
 def is_argument(name: str, value: int) -> bool:
     """Whether the program has passed ``value`` as ``name`` in its present call. Otherwise the
-    library has computed it, has read it, or has checked it before."""
+    library has computed it, has read it, or has checked it before.
+
+    This reads the arguments of the library's outermost call. The library passes stored times to the
+    same public classes and methods as the program, and those times must cause no warning.
+    """
     entry, _ = _entry()
     is_own_thread = threading.current_thread().name.startswith("quorumlog")
     if is_own_thread and _module_of(entry.f_back or entry).startswith("asyncio."):

@@ -12,6 +12,7 @@ import pytest
 
 import quorumlog
 from quorumlog import QuorumlogError
+from quorumlog.client.consuming import handling
 from quorumlog.client.consuming.handling import Handling
 from sim.mutant import Mutant
 from support.waiting import wait_for
@@ -133,6 +134,14 @@ def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
         program(client.consumer("in", group="g"))
     assert committed(client) == FINISHED[program]
     assert not client.group("g").describe().members
+
+
+def test_with_unknown_bytecode_a_close_does_not_commit_the_last_record(client, monkeypatch):
+    monkeypatch.setattr(handling, "opname", ["UNKNOWN"] * 256)
+    monkeypatch.setattr(handling, "_sees_loops", handling._sees_loops.__wrapped__)
+    with pytest.warns(DeprecationWarning, match="not finished"):
+        catches(client.consumer("in", group="g"))
+    assert committed(client) == 3
 
 
 @pytest.mark.mutants

@@ -6,6 +6,8 @@ In doubt the records are delivered again.
 
 This inspection is deprecated and frozen. It exists for the loops of released programs: add no
 pattern, and use it for nothing new. A program says what it has finished with ``commit(record)``.
+It reads bytecode, because Python does not tell an iterator why its loop has ended. On an
+interpreter where that fails, every close is in doubt.
 """
 
 import inspect
@@ -13,7 +15,8 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial
 from opcode import opname
 from operator import attrgetter, length_hint
 from types import CodeType, FrameType
@@ -114,7 +117,8 @@ class Handling:
         """
         is_reader = self.is_reader(caller)
         is_interrupted = self.is_interrupted(is_stopped)
-        is_in_doubt = is_interrupted or self._has_plain_list or self._has_unread
+        is_unseen = self._has_plain_list or not _sees_loops()
+        is_in_doubt = is_interrupted or is_unseen or self._has_unread
         has_left_loop = any(loop.exit and loop.rest == () for loop in self._loops)
         return Ending(
             is_interrupted,
@@ -217,6 +221,22 @@ class _Loop:
             and opname[code.co_code[at]] not in _LEAVE_LOOP
             for code, at in self.exit
         )
+
+
+class _TrialError(Exception):
+    """Ends the loop of :func:`_sees_loops`."""
+
+
+@cache
+def _sees_loops() -> bool:
+    """Whether the inspection finds a failed loop in the bytecode of this interpreter."""
+    handling = Handling()
+    records = handling.new_list()
+    records.append(None)
+    with suppress(_TrialError):
+        for _ in records:
+            raise _TrialError
+    return any(loop.has_failed for loop in handling._loops)
 
 
 def _loop_after(frame: FrameType) -> int | None:
