@@ -295,10 +295,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             CodecUnavailable: the library for ``compression`` is not installed.
         """
         from quorumlog.client.producing.producer import Producer, ProducerOptions
-        from quorumlog.client.producing.traced_producer import TracedProducer
 
-        kind = Producer if hooks.tracer is hooks.NO_TRACER else TracedProducer
-        producer = kind(
+        producer = Producer(
             topic,
             self._sender_services,
             ProducerOptions(

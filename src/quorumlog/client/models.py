@@ -27,7 +27,7 @@ from quorumlog.types import (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class RecordMetadata:
     """The position of an acknowledged record.
 
@@ -39,6 +39,18 @@ class RecordMetadata:
     partition: int
     offset: int | None
     timestamp_ms: int
+
+    def __init__(self, topic: str, partition: int, offset: int | None, timestamp_ms: int) -> None:
+        _set_topic(self, topic)
+        _set_partition(self, partition)
+        _set_offset(self, offset)
+        _set_timestamp_ms(self, timestamp_ms)
+
+
+# A producer creates one for each record, and these are faster than `object.__setattr__`.
+_set_topic, _set_partition, _set_offset, _set_timestamp_ms = (
+    getattr(RecordMetadata, name).__set__ for name in RecordMetadata.__slots__
+)
 
 
 @dataclass(frozen=True, slots=True)

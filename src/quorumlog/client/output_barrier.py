@@ -8,16 +8,18 @@ So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then ch
 
 import asyncio
 from collections import deque
+from collections.abc import Generator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
-from typing import Any, Final, NamedTuple, Protocol
-from weakref import WeakSet
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
 from quorumlog.program_warnings import warn_of_loss
+
+T = TypeVar("T")
 
 BRIEF_WAIT_S: Final = 5.0
 """Longer than a failover."""
@@ -52,41 +54,71 @@ class Feed(Protocol):
 current_feed: Final[ContextVar[Feed | None]] = ContextVar("quorumlog_feed", default=None)
 
 
+class DeliveryFuture(asyncio.Future[T]):
+    """The outcome of a record or a chunk. It notes whether the program takes its error.
+
+    Attributes:
+        was_retrieved: ``await``, ``result`` or ``exception`` has passed the error on.
+        is_watched: a call that will raise the error, such as ``send``, waits or has waited for it.
+            Any thread may set this.
+    """
+
+    was_retrieved = is_watched = False
+
+    def __await__(self) -> Generator[Any, None, T]:
+        try:
+            return (yield from super().__await__())
+        except QuorumlogError:
+            self.was_retrieved = True
+            raise
+
+    def result(self) -> T:
+        try:
+            return super().result()
+        except QuorumlogError:
+            self.was_retrieved = True
+            raise
+
+    def exception(self) -> BaseException | None:
+        error = super().exception()
+        self.was_retrieved = True
+        return error
+
+    def peek_error(self) -> BaseException | None:
+        """The error or cancellation, for the library's own use. asyncio then does not log it."""
+        return asyncio.CancelledError() if self.cancelled() else super().exception()
+
+
 class Failure:
     """A future that has failed, whose error the program may still take."""
 
     def __init__(
         self,
-        future: "asyncio.Future[Any]",
+        future: DeliveryFuture[Any],
         record_count: int,
         error: QuorumlogError,
-        is_shared: bool,
         producer: OpenProducer,
     ) -> None:
-        """``is_shared``: the library reads the future too, for a thread or a span."""
-        self.future = future
+        self._future = future
         self.producer = producer
         self.record_count = record_count
         self.error = error
-        self._is_shared = is_shared
+
+    @property
+    def is_noticed(self) -> bool:
+        return self._was_retrieved or self._future.is_watched
 
     @cached_property
-    def was_retrieved(self) -> bool:
-        """Whether the program had taken the error when this was first asked."""
-        if self.future.cancelled():
-            return False
-        # asyncio has no public way to ask this.
-        was_retrieved = not getattr(self.future, "_log_traceback", True)
-        self.future.exception()  # so that asyncio does not log it: the caller reports it
-        return was_retrieved and not self._is_shared
+    def _was_retrieved(self) -> bool:
+        """The first answer stays, so that the producer, the barrier and a handler agree."""
+        self._future.peek_error()  # the caller reports it
+        return self._future.was_retrieved
 
 
 class Losses:
     """Counts the records that have failed without the program noticing."""
 
-    def __init__(self, watched: "WeakSet[asyncio.Future[Any]]") -> None:
-        self.watched = watched
-        """The futures whose outcome the program has got, or waits for. Any thread may add one."""
+    def __init__(self) -> None:
         self._uncounted: deque[Failure] = deque()
         self._lost_count = 0
         self._last_error: QuorumlogError | None = None
@@ -130,7 +162,7 @@ class Losses:
     def _count_down_to(self, remaining: int) -> None:
         while len(self._uncounted) > remaining:
             failure = self._uncounted.popleft()
-            if not failure.was_retrieved and failure.future not in self.watched:
+            if not failure.is_noticed:
                 self.note_lost(failure.record_count, failure.error, failure.producer)
 
 
@@ -138,7 +170,7 @@ class ClientLosses(Losses):
     """The losses of all producers of a client, and which of them a ``flush`` has raised."""
 
     def __init__(self, producers: dict[OpenProducer, None]) -> None:
-        super().__init__(WeakSet())
+        super().__init__()
         self.producers = producers
         """Each stays here until its close has ended. Any thread may add one."""
         self._unflushed: dict[OpenProducer | None, int] = {}

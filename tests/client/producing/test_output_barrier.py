@@ -7,6 +7,7 @@ import pytest
 import quorumlog
 from quorumlog import Closed, StaleFencingToken
 from quorumlog.errors import InvalidBatch
+from quorumlog.tracing import hooks
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
@@ -60,6 +61,31 @@ async def test_only_failures_that_the_program_has_not_got_are_lost():
         await producer.submit(b"h")
         producer.abort()
         assert (outputs.lost_count, type(outputs.last_error)) == (4, Closed)
+
+
+@pytest.mark.parametrize("is_traced", [False, True])
+@simulated
+async def test_each_way_to_take_the_error_of_a_future_counts(monkeypatch, is_traced):
+    if is_traced:
+        monkeypatch.setattr(hooks, "tracer", hooks.Tracer())
+    cluster = HookedCluster()
+    cluster.add_topic("t")
+    cluster.produce_script.append(InvalidBatch("refused"))
+    async with client_of(cluster) as client:
+        producer = client.producer("t")
+        futures = [await producer.submit(b"v") for _ in range(6)]
+        gathered, awaited, read, asked, asked_early, cancelled_late = futures
+        with pytest.raises(asyncio.InvalidStateError):
+            asked_early.exception()
+        await asyncio.gather(gathered, return_exceptions=True)
+        with pytest.raises(InvalidBatch):
+            await awaited
+        with pytest.raises(InvalidBatch):
+            read.result()
+        assert isinstance(asked.exception(), InvalidBatch)
+        cancelled_late.cancel()
+        assert client._outputs.lost_count == 2
+        producer.abort()
 
 
 def test_error_that_a_thread_takes_from_its_future_is_not_lost():

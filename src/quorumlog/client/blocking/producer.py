@@ -18,7 +18,7 @@ from typing import Generic, Self, TypeVar
 
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import OutputBarrier, current_feed
+from quorumlog.client.output_barrier import DeliveryFuture, current_feed
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
@@ -55,7 +55,6 @@ class SyncProducer(Handle, Generic[V]):
         self._background = background
         self._inbox = RecordInbox(producer, background)
         self._outputs = producer._services.outputs
-        producer._shares_futures = True
         self._on_drop = background.on_drop(self, producer._close_dropped)
 
     def _reopen(self, fresh: Self) -> None:
@@ -138,7 +137,7 @@ class SyncProducer(Handle, Generic[V]):
             submitting = self._producer.submit(
                 value, key=key, headers=headers, partition=partition, timestamp=timestamp
             )
-            return _ThreadFuture(await submitting, self._outputs)
+            return _ThreadFuture(await submitting)
 
         return self._background.run(queue())
 
@@ -183,8 +182,7 @@ class SyncProducer(Handle, Generic[V]):
         async def queue() -> list[SyncSubmittedRun]:
             runs = await self._producer.submit_many(records, partition=partition)
             return [
-                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged, self._outputs))
-                for run in runs
+                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged)) for run in runs
             ]
 
         return self._background.run(queue())
@@ -318,10 +316,9 @@ class _ThreadFuture(concurrent.futures.Future[T]):
     signal handler can leave that locked, which would stop the event loop for ever.
     """
 
-    def __init__(self, source: "asyncio.Future[T]", outputs: OutputBarrier) -> None:
+    def __init__(self, source: DeliveryFuture[T]) -> None:
         super().__init__()
         self._source = source
-        self._watched = outputs.watched
         self._sleepers: list[threading.Lock] = []
         self._has_ended = self._was_cancelled = False
         self.add_done_callback(_ThreadFuture._wake)  # type: ignore[arg-type]  # it gets `self`
@@ -336,13 +333,13 @@ class _ThreadFuture(concurrent.futures.Future[T]):
     def exception(self, timeout: float | None = None) -> BaseException | None:
         try:
             # Before the wait, because a commit may count the failure before this thread wakes.
-            self._watched.add(self._source)
+            self._source.is_watched = True
             if not self._has_ended:
                 self._wait(timeout)
             if self._was_cancelled:
                 raise concurrent.futures.CancelledError
         except BaseException:
-            self._watched.discard(self._source)
+            self._source.is_watched = False
             raise
         return self._source.exception()
 
@@ -363,10 +360,10 @@ class _ThreadFuture(concurrent.futures.Future[T]):
         for waiter in self._sleepers.copy():
             waiter.release()
 
-    def _copy(self, source: "asyncio.Future[T]") -> None:
+    def _copy(self, source: DeliveryFuture[T]) -> None:
         if not self.set_running_or_notify_cancel():
             return
-        error = source.exception()
+        error = source.peek_error()
         if error is not None:
             self.set_exception(error)
         else:

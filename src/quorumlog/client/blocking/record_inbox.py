@@ -14,8 +14,7 @@ from threading import get_ident
 from typing import Any, Final, Generic
 from weakref import proxy
 
-from quorumlog.client.producing.callbacks import OnDelivery, default_callback
-from quorumlog.client.producing.handler_outputs import CallbackOutput
+from quorumlog.client.producing.callbacks import CallbackOutput, OnDelivery, default_callback
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
 from quorumlog.handlers.outputs import current_outputs
@@ -149,7 +148,7 @@ class RecordInbox(Generic[V]):
         await self._producer.produce(
             value, on_delivery, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
-        if type(self._producer) is Producer:  # otherwise each record needs its span
+        if self._producer._tracer is None:  # otherwise each record needs its span
             self._loop_thread = get_ident()
             self._loop = asyncio.get_running_loop()
 

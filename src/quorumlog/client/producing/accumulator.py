@@ -1,7 +1,6 @@
 """A batch of a producer. It is *open* while it collects records. Then it is *sealed*, and waits for
 its acknowledgement."""
 
-import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
@@ -9,14 +8,15 @@ from typing import Any, TypeAlias, TypeVar
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.client.models import RecordMetadata, RunMetadata
-from quorumlog.client.producing.callbacks import Calls, OnDelivery
+from quorumlog.client.output_barrier import DeliveryFuture
+from quorumlog.client.producing.callbacks import Calls, OnDelivery, no_callback
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
 from quorumlog.log.format.compression import DEFAULT_LEVEL, decompress, shrink
 from quorumlog.log.format.records import byte_position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
-Receiver: TypeAlias = "asyncio.Future[RecordMetadata] | OnDelivery"
+Receiver: TypeAlias = DeliveryFuture[RecordMetadata] | OnDelivery
 """What gets the outcome of a single record."""
 
 T = TypeVar("T")
@@ -64,11 +64,11 @@ class ProducerBatch:
         self._limit_bytes = limit_bytes
         self.deadline_s = deadline_s
         self._parts: list[bytes] = []
-        self._record_futures: dict[int, asyncio.Future[RecordMetadata]] = {}
+        self._record_futures: dict[int, DeliveryFuture[RecordMetadata]] = {}
         """By the number of the record in the batch."""
         self.callbacks: dict[int, OnDelivery] = {}
         """The same, for the records without a future."""
-        self._chunk_futures: dict[int, tuple[asyncio.Future[RunMetadata], int]] = {}
+        self._chunk_futures: dict[int, tuple[DeliveryFuture[RunMetadata], int]] = {}
         """The same, for the first of records that were submitted together, with their number."""
         self.size_bytes = self.record_count = 0
         self.body = b""
@@ -95,7 +95,7 @@ class ProducerBatch:
         return True
 
     def add_chunk(
-        self, encoded: bytes, record_count: int, future: "asyncio.Future[RunMetadata]"
+        self, encoded: bytes, record_count: int, future: DeliveryFuture[RunMetadata]
     ) -> bool:
         """Add the records of a chunk if they fit. Returns whether they did."""
         size_bytes = self.size_bytes + len(encoded)
@@ -168,35 +168,22 @@ class ProducerBatch:
                 future.set_exception(error)
         return ((each, error) for each in self.callbacks.values()) if self.callbacks else None
 
-    def futures(self) -> "dict[asyncio.Future[Any], int]":
+    def futures(self) -> dict[DeliveryFuture[Any], int]:
         """Return all futures, each with the number of its records."""
-        futures: dict[asyncio.Future[Any], int] = dict.fromkeys(self._record_futures.values(), 1)
+        futures: dict[DeliveryFuture[Any], int] = dict.fromkeys(self._record_futures.values(), 1)
         futures.update(self._chunk_futures.values())
         return futures
-
-
-class _Unfrozen:
-    """A ``RecordMetadata`` whose fields can still be set."""
-
-    __slots__ = RecordMetadata.__slots__
 
 
 def _placed(
     receivers: dict[int, T], topic: str, partition: int, base_offset: int | None, timestamp_ms: int
 ) -> Iterator[tuple[T, RecordMetadata]]:
-    """Yield each receiver with the position of its record.
-
-    The constructor of a frozen class would take five times as long for each record. So each result
-    is filled as an ``_Unfrozen``, which has the same slots, and then gets its real class.
-    """
+    """Yield each receiver with the position of its record."""
     for number, receiver in receivers.items():
-        position: Any = _Unfrozen()
-        position.topic = topic
-        position.partition = partition
-        position.offset = None if base_offset is None else base_offset + number
-        position.timestamp_ms = timestamp_ms
-        position.__class__ = RecordMetadata
-        yield receiver, position
+        if receiver is no_callback:
+            continue
+        offset = None if base_offset is None else base_offset + number
+        yield receiver, RecordMetadata(topic, partition, offset, timestamp_ms)
 
 
 def _part_of(by_number: dict[int, T], first: int, end: int) -> dict[int, T]:

@@ -8,6 +8,8 @@ from typing import TypeAlias
 
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.handlers.outputs import Output
+from quorumlog.tracing.hooks import NO_SPAN, Span
 
 OnDelivery: TypeAlias = Callable[[RecordMetadata | QuorumlogError], object]
 Calls: TypeAlias = Iterator[tuple[OnDelivery, RecordMetadata | QuorumlogError]]
@@ -29,6 +31,44 @@ def is_unwatched(callback: OnDelivery) -> bool:
     while hasattr(callback, "__wrapped__"):
         callback = callback.__wrapped__
     return callback is no_callback
+
+
+class CallbackOutput(Output):
+    """A record that a handler has passed to ``produce``. It takes the place of its callback."""
+
+    def __init__(self, producer: object, on_delivery: OnDelivery) -> None:
+        super().__init__(producer)
+        self.__wrapped__ = on_delivery
+        self.has_callback = not is_unwatched(on_delivery)
+
+    def __call__(self, outcome: RecordMetadata | QuorumlogError) -> None:
+        self.end(outcome if isinstance(outcome, QuorumlogError) else None)
+        self.__wrapped__(outcome)
+
+
+class TracedCallback:
+    """A callback that first ends the span of its record."""
+
+    def __init__(self, span: Span, on_delivery: OnDelivery) -> None:
+        self._span = span
+        self.__wrapped__ = on_delivery
+
+    def __call__(self, outcome: RecordMetadata | QuorumlogError) -> None:
+        self.end_span(outcome)
+        self.__wrapped__(outcome)
+
+    def end_span(self, outcome: RecordMetadata | BaseException) -> None:
+        """Only once: the record of a cancelled call may be queued."""
+        span, self._span = self._span, NO_SPAN
+        end_span(span, outcome)
+
+
+def end_span(span: Span, outcome: RecordMetadata | BaseException) -> None:
+    if isinstance(outcome, RecordMetadata):
+        span.set_position(outcome.partition, outcome.offset)
+        span.end()
+    else:
+        span.end(outcome)
 
 
 class DueCallbacks:

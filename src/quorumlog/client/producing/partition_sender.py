@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
-from quorumlog.client.output_barrier import OutputBarrier
+from quorumlog.client.output_barrier import DeliveryFuture, OutputBarrier
 from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
 from quorumlog.client.producing.batch_queue import BatchQueue
 from quorumlog.client.producing.callbacks import DueCallbacks
@@ -170,8 +170,8 @@ class PartitionSender:
     def empty(self) -> bool:
         return self.queue.empty
 
-    def add_chunk(self, encoded: bytes, record_count: int) -> "asyncio.Future[RunMetadata]":
-        future: asyncio.Future[RunMetadata] = self._loop.create_future()
+    def add_chunk(self, encoded: bytes, record_count: int) -> DeliveryFuture[RunMetadata]:
+        future: DeliveryFuture[RunMetadata] = DeliveryFuture(loop=self._loop)
         batch = self.queue.open
         if batch is None or not batch.add_chunk(encoded, record_count, future):
             self.begin_batch().add_chunk(encoded, record_count, future)

@@ -10,6 +10,9 @@ The *layout* is the id of the topic and its number of partitions. A single recor
 without any ``await`` (``_ready_record``, ``_add``). If the layout is unknown or stale, or the
 buffer is full, it takes ``_add_waiting``, and so do all records after it (``buffer.py``). Many
 records at once are encoded in *chunks*, which share one future.
+
+With tracing, each call has a span, which ends with the outcome of its records. Its context is
+*stamped* into their headers, so that consumers can continue the trace.
 """
 
 import asyncio
@@ -33,13 +36,16 @@ from quorumlog.client.defaults import (
     LAST_DELIVERY_S,
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import Failure, Losses
+from quorumlog.client.output_barrier import DeliveryFuture, Failure, Losses
 from quorumlog.client.producing.accumulator import ProducerBatch, Receiver
 from quorumlog.client.producing.buffer import Buffer
 from quorumlog.client.producing.callbacks import (
+    CallbackOutput,
     DueCallbacks,
     OnDelivery,
+    TracedCallback,
     default_callback,
+    end_span,
     is_unwatched,
 )
 from quorumlog.client.producing.encoding import (
@@ -52,7 +58,6 @@ from quorumlog.client.producing.encoding import (
     key_of,
     split_chunks,
 )
-from quorumlog.client.producing.handler_outputs import CallbackOutput, FutureOutput
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
 from quorumlog.client.producing.partitioner import PARTITIONERS, StickyPartitioner
@@ -68,14 +73,16 @@ from quorumlog.errors import (
     RecordTooLarge,
     TimedOut,
 )
-from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
+from quorumlog.handlers.outputs import HandlerOutputs, Output, current_outputs
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.checks import many_records, time_limit, whole_number
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.pacer import Pacer
 from quorumlog.scalars import argument, as_bytes
+from quorumlog.tracing import hooks
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordLike, V
 
 LAYOUT_WAIT_S: Final = 1.0
@@ -167,7 +174,7 @@ class SubmittedRun:
     """
 
     positions: Sequence[int]
-    acknowledged: "asyncio.Future[RunMetadata]"
+    acknowledged: DeliveryFuture[RunMetadata]
 
 
 class Inbox(Protocol):
@@ -239,7 +246,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._partition_of_key = PARTITIONERS[options.partitioner]
         self._sticky = StickyPartitioner(services.rng)
         self._buffer = Buffer(options.buffer_bytes)
-        self._losses = Losses(services.outputs.watched)
+        self._losses = Losses()
         """Since the last flush."""
         self._unreported: QuorumlogError | None = None
         """The first failure that no call has raised yet. ``flush`` raises it."""
@@ -252,11 +259,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._turn_end_bytes = 0
         """At this size of the buffer, ``produce`` lets the event loop run."""
         self._inbox: Inbox | None = None
-        self._sending: set[asyncio.Future[RecordMetadata]] = set()
-        """The futures that calls of ``send`` wait for. The barrier's weak set is slower."""
-        self._shares_futures = False
-        """Whether the library reads the futures of records too, for a thread or a span."""
-        self._handler_outputs: dict[asyncio.Future[Any], FutureOutput] = {}
+        self._tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
+        """None without tracing, which spares each record the calls of an empty span."""
+        self._pacer = Pacer()
+        self._handler_outputs: dict[asyncio.Future[Any], _FutureOutput] = {}
         """The unacknowledged records with futures that handlers have produced."""
 
     def __del__(self) -> None:
@@ -322,15 +328,12 @@ class Producer(KeepsFormerNames, Generic[V]):
         future = await self.submit(
             value, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
-        self._sending.add(future)
+        future.is_watched = True
         try:
             return await future
-        except BaseException:
-            self._services.outputs.watched.add(future)
+        except QuorumlogError:
             with self._waiting():
                 raise
-        finally:
-            self._sending.discard(future)
 
     async def submit(
         self,
@@ -340,7 +343,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
         timestamp: datetime | int | None = None,
-    ) -> "asyncio.Future[RecordMetadata]":
+    ) -> DeliveryFuture[RecordMetadata]:
         """Queue one record. Returns a future with its acknowledgement, or with an error as
         :meth:`send` raises it.
 
@@ -348,19 +351,30 @@ class Producer(KeepsFormerNames, Generic[V]):
         :meth:`flush` and :meth:`close` raise the first error, even if the program does not await
         the future.
         """
-        codec = self._options.codec
-        content = value if codec is None else encoded(codec, value)
-        record = self._ready_record(content, key, headers, partition, timestamp, 0)
-        if self._turn_thread != get_ident() or self._turn_forks != forks():
-            self._begin_turn()
-        future: asyncio.Future[RecordMetadata] = self._loop.create_future()
-        if record is None:
-            await self._add_waiting(content, key, headers, partition, timestamp, future)
-        else:
-            self._buffer.size_bytes += len(record)
-            if (outputs := current_outputs.get()) is not None:
-                self._attribute(future, outputs)
-            self._add(record, key, partition, future)
+        span = None
+        if self._tracer is not None:
+            span = self._tracer.send(self.topic)
+            headers = span.stamp(headers)
+        try:
+            codec = self._options.codec
+            content = value if codec is None else encoded(codec, value)
+            record = self._ready_record(content, key, headers, partition, timestamp, 0)
+            if self._turn_thread != get_ident() or self._turn_forks != forks():
+                self._begin_turn()
+            future: DeliveryFuture[RecordMetadata] = DeliveryFuture(loop=self._loop)
+            if record is None:
+                await self._add_waiting(content, key, headers, partition, timestamp, future)
+            else:
+                self._buffer.size_bytes += len(record)
+                if (outputs := current_outputs.get()) is not None:
+                    self._attribute(future, outputs)
+                self._add(record, key, partition, future)
+        except BaseException as error:
+            if span is not None:
+                span.end(error)
+            raise
+        if span is not None:
+            future.add_done_callback(partial(_end_span_of, span))
         return future
 
     async def produce(
@@ -391,6 +405,18 @@ class Producer(KeepsFormerNames, Generic[V]):
         if not callable(on_delivery):
             on_delivery = default_callback(on_delivery)
         codec = self._options.codec
+        if self._tracer is not None:
+            span = self._tracer.send(self.topic)
+            traced = TracedCallback(span, on_delivery)
+            try:
+                content = value if codec is None else encoded(codec, value)
+                headers = span.stamp(headers)
+                await self._add_waiting(content, key, headers, partition, timestamp, traced)
+            except BaseException as error:
+                traced.end_span(error)
+                raise
+            await self._pacer.pace()  # with spans, `TURN_BYTES` would take too long
+            return
         content = value if codec is None else encoded(codec, value)
         record = self._ready_record(content, key, headers, partition, timestamp, 0)
         if record is None:
@@ -424,9 +450,20 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> AsyncIterator[SubmittedRun]:
         """Like :meth:`submit_many`, but yield each chunk when it is queued. So a caller that is
         interrupted knows which records are queued."""
-        items = encoded_items(self._options.codec, records)
-        async for run in self._submit_encoded(items, partition):
-            yield run
+        span = hooks.NO_SPAN if self._tracer is None else self._tracer.send(self.topic)
+        parts = _SpanParts(span)
+        failure = None
+        try:
+            items = span.stamp_all(encoded_items(self._options.codec, records))
+            async for run in self._submit_encoded(items, partition):
+                if self._tracer is not None:
+                    parts.add(run.acknowledged)
+                yield run
+        except (Exception, asyncio.CancelledError) as error:
+            failure = error
+            raise
+        finally:
+            parts.end_one(failure)
 
     async def _submit_encoded(
         self, items: Sequence[RecordLike], partition: int | None
@@ -637,7 +674,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             for batch in sender.queue.batches:
                 count += batch.record_count
                 for future, record_count in batch.futures().items():
-                    if self._is_watched(future):
+                    if future.is_watched:
                         count -= record_count
         return count
 
@@ -698,12 +735,12 @@ class Producer(KeepsFormerNames, Generic[V]):
             outputs.called_back.note_lost(with_callback, error, self)
         for future, record_count in batch.futures().items():
             failure = None
-            if not self._is_watched(future):
-                failure = Failure(future, record_count, error, self._shares_futures, self)
+            if not future.is_watched:
+                failure = Failure(future, record_count, error, self)
                 self._losses.note_failed(failure)
                 outputs.note_failed(failure)
-            elif not future.cancelled():
-                future.exception()  # asyncio would log it after an interrupted `send_many`
+            else:
+                future.peek_error()  # asyncio would log it after an interrupted `send_many`
             if (output := self._handler_outputs.pop(future, None)) is not None:
                 output.failure = failure
                 output.end(error)
@@ -716,9 +753,6 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._inbox is not None and not was_closed:
             self._inbox.empty()
         self._buffer.close()
-
-    def _is_watched(self, future: "asyncio.Future[Any]") -> bool:
-        return future in self._sending or future in self._services.outputs.watched
 
     def _end_if_finished(self) -> None:
         """Complete a close that was interrupted. With losses, that is left to the client."""
@@ -810,7 +844,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._buffer.admit(place, len(record), add)
 
     def _attribute(
-        self, receiver: "asyncio.Future[Any] | OnDelivery", outputs: HandlerOutputs | None
+        self, receiver: DeliveryFuture[Any] | OnDelivery, outputs: HandlerOutputs | None
     ) -> Receiver:
         """Make accepted records outputs of their handler, if any. Returns the receiver to use."""
         if outputs is None:
@@ -819,7 +853,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             callback = CallbackOutput(self, receiver)
             outputs.add(callback)
             return callback
-        output = FutureOutput(self, self._services.outputs.watched)
+        output = _FutureOutput(self)
         self._handler_outputs[receiver] = output
         outputs.add(output)
         return receiver
@@ -960,7 +994,7 @@ class BulkSend(Generic[V]):
     async def add(self, records: Sequence[RecordLike | ValueItem[V]]) -> None:
         """Queue ``records``, waiting for space in the buffer. Raises what ``submit_many`` does."""
         async for chunk in self._producer._submit_runs(records, partition=self._partition):
-            self._producer._services.outputs.watched.add(chunk.acknowledged)
+            chunk.acknowledged.is_watched = True
             self._pending.append(chunk.acknowledged)
         while self._pending and self._pending[0].done():
             self._take(self._pending.popleft())
@@ -989,3 +1023,38 @@ class BulkSend(Generic[V]):
             self._error = self._error or error
         else:
             raise error
+
+
+class _FutureOutput(Output):
+    """A handler's record or chunk with a future. The program may cancel that while the records are
+    still sent, so their batch ends this output."""
+
+    failure: Failure | None = None
+    """None if the program was waiting for the future when it failed."""
+
+    @property
+    def is_lost(self) -> bool:
+        return not (self.failure is None or self.was_raised or self.failure.is_noticed)
+
+
+class _SpanParts:
+    """Ends a span with the first error, when its call and each of its chunks have ended."""
+
+    def __init__(self, span: hooks.Span) -> None:
+        self._span = span
+        self._unfinished = 1
+        self._error: BaseException | None = None
+
+    def add(self, future: DeliveryFuture[RunMetadata]) -> None:
+        self._unfinished += 1
+        future.add_done_callback(lambda done: self.end_one(done.peek_error()))
+
+    def end_one(self, error: BaseException | None) -> None:
+        self._unfinished -= 1
+        self._error = self._error or error
+        if not self._unfinished:
+            self._span.end(self._error)
+
+
+def _end_span_of(span: hooks.Span, future: DeliveryFuture[RecordMetadata]) -> None:
+    end_span(span, future.peek_error() or future.result())
