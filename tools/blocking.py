@@ -11,6 +11,9 @@ in one of two ways:
 - ``TRANSLATED``: the copy needs no event loop. Each method, also a private one, becomes the text of
   the original without ``async`` and ``await``.
 
+The methods in ``ITERATION`` are always translated, because a thread takes records from the cursor
+without the event loop.
+
 With ``--check``, the tool changes nothing, and fails if a file is out of date. It only reads
 source, so it also works while the generated code cannot be imported.
 """
@@ -103,6 +106,10 @@ TWINS: Final = (
     Twin("coordination.transactions.Transaction", "coordination.transactions.AsyncTransaction"),
 )
 TRANSLATED: Final = (
+    Twin("client.blocking.consumer.Batches", "client.consuming.record_source.AsyncBatches"),
+    Twin(
+        "client.blocking.consumer.SyncRecordSource", "client.consuming.record_source.RecordSource"
+    ),
     Twin(
         "client.blocking.topic_store.TopicEventStore",
         "client.events.topic_store.AsyncTopicEventStore",
@@ -116,11 +123,26 @@ DOCSTRINGS_ONLY: Final = (
 )
 """All their methods are written by hand, and only the docstrings are copied."""
 
+_READS: Final = ("__anext__", "batches", "next_batch", "getmany", "is_stopped")
+ITERATION: Final = {
+    "SyncRecordSource": _READS,
+    "SyncGroupConsumer": (*_READS, "__aiter__", "_next_batch"),
+}
+"""The only methods that are translated for these copies. The function ``_seconds`` of their module
+checks timeouts: in the wrapper of ``checks_arguments``, a signal handler could drop a result."""
+
 TRANSLATIONS: Final = {
+    # A thread need not pause for other tasks (runtime/pacer.py).
+    r" +pacer = self\._pacer\n +pacer\.unchecked -= 1\n +if pacer\.unchecked < 0:\n": "",
+    r" +await self\._pace\w*\(\)\n": "",
+    r"asyncio\.current_task\(": "threading.get_ident(",
+    r"\bAwaitable\[(.*?)\]\]": r"\1]",
+    r"\bStopAsyncIteration\b": "StopIteration",
+    r"\bdef aclose\b": "def close",
     r"\[(\w+) async for \1 in (.*)\]": r"list(\2)",
     r"(?:asyncio\.)?to_thread\(\s*([\w.]+),?\s*": r"\1(",
     r"\b(async|await) ": "",
-    r"__a(enter|exit)__": r"__\1__",
+    r"__a(enter|exit|iter|next)__": r"__\1__",
     r"\bAsync(?=[A-Z])": "",
     r"_async\b": "",
     r"\bTaskCalls\b": "ThreadCalls",
@@ -166,6 +188,8 @@ DIFFERENT: Final = {
     "SyncProducer.submit",
     "SyncQueue.get",
     "SyncQueue.work",
+    "SyncRecordSource.to_arrow",
+    "SyncRecordSource.work",
 }
 """Methods by hand that have their own docstring and parameters."""
 
@@ -232,13 +256,16 @@ def generated(module: str) -> str:
             imports |= _origins(_split(twin.original)[0])
         elif twin in TWINS:
             not_generated.update(_inherited(module, kind))
+            iteration = ITERATION.get(kind.name, ())
+            translated = list(_translated_methods(twin, not_generated)) if iteration else []
+            not_generated.update(iteration)
             missing = [name for name in originals if name not in not_generated]
             if twin.inner:
                 direct = DIRECT.get(kind.name, ())
                 forwarders = [
                     _forwarder(originals[name], twin.inner, name in direct) for name in missing
                 ]
-                _replace_after_mark(lines, kind, forwarders)
+                _replace_after_mark(lines, kind, translated + forwarders)
                 for name in missing:
                     imports |= _origins(originals[name].module)
             elif missing:
@@ -270,11 +297,17 @@ def _translated_methods(twin: Twin, not_generated: set[str]) -> Iterator[str]:
     """
     module, class_name = _split(twin.original)
     lines = _source(module).splitlines()
+    iteration = ITERATION.get(_split(twin.copy)[1], ())
     for function in _classes(module)[class_name].body:
         if not isinstance(function, Function) or function.name in not_generated:
             continue
+        if iteration and function.name not in iteration:
+            continue
         first_line = min(node.lineno for node in (function, *function.decorator_list))
-        text = "\n".join(lines[first_line - 1 : function.end_lineno])
+        docstring_end = function.body[0].end_lineno
+        check = _timeout_check(function) if iteration else []
+        head = lines[first_line - 1 : docstring_end]
+        text = "\n".join(head + check + lines[docstring_end : function.end_lineno])
         for pattern, replacement in TRANSLATIONS.items():
             text = re.sub(pattern, replacement, text)
         if re.search(r"\basyncio\.\w", text):
@@ -282,6 +315,16 @@ def _translated_methods(twin: Twin, not_generated: set[str]) -> Iterator[str]:
                 f"{twin.original}.{function.name} uses asyncio: write it by hand in {twin.copy}"
             )
         yield f"\n{text}"
+
+
+def _timeout_check(function: Function) -> list[str]:
+    """Return the line that checks the timeout of a public method, if it has one."""
+    parameters = ast.unparse(function.args)
+    if function.name.startswith("_") or "timeout_s" not in parameters:
+        return []
+    if "timeout_s: float | None" in parameters:
+        return ["        timeout_s = None if timeout_s is None else _seconds(timeout_s)"]
+    return ["        timeout_s = _seconds(timeout_s)"]
 
 
 def _forwarder(method: Method, inner: str, is_direct: bool) -> str:
@@ -445,9 +488,11 @@ def _inherited(module: str, kind: ast.ClassDef) -> dict[str, Method]:
         name = ast.unparse(base).partition("[")[0]
         if (origin := _origins(module).get(name, "")).startswith("quorumlog."):
             found |= _methods(origin, name)
-            for twin in TWINS:
+            for twin in (*TWINS, *TRANSLATED):
                 if _split(twin.copy) == (origin, name):  # it may get further methods in this run
-                    found |= _methods(*_split(twin.original))
+                    originals = _methods(*_split(twin.original))
+                    written = ITERATION.get(name, originals)
+                    found |= {each: originals[each] for each in written if each in originals}
     return found
 
 

@@ -57,3 +57,13 @@ def test_a_new_method_of_the_event_store_is_translated(generate_with):
 def test_a_method_that_needs_an_event_loop_is_not_translated(generate_with):
     with pytest.raises(SystemExit, match=r"EventStore\.forget_lost_keys uses asyncio"):
         generate_with("count = 0", "count = await asyncio.sleep(0, 0)", ASYNC_STORE, STORE)
+
+
+def test_a_change_of_the_iteration_reaches_the_synchronous_consumer(generate_with):
+    modules = "quorumlog.client.consuming.record_source", "quorumlog.client.blocking.consumer"
+    translated = """    def __next__(self) -> ConsumedRecord[V]:
+        while (record := self._cursor.take_one()) is None:
+            if not self._wait(None):
+                raise StopIteration
+"""
+    assert translated in generate_with("_cursor.take()", "_cursor.take_one()", *modules)

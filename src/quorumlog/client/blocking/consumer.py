@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 class Batches(Generic[V]):
     """The result of ``batches``. A generator would end silently after its first exception."""
 
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
     def __init__(
         self, next_batch: Callable[[], ConsumedBatch[V] | None], handling: Handling
     ) -> None:
@@ -75,6 +77,7 @@ class SyncRecordSource(Generic[V]):
         self._source = source
         self._cursor = source._cursor
         self._handling = source._handling
+        self._watcher = source._watcher
         self._waiting_thread: int | None = None
         self._fill_factor = FillFactor()
         self._on_drop = background.on_drop(self, source._close)
@@ -99,43 +102,6 @@ class SyncRecordSource(Generic[V]):
             return self
         self._handling.note_read(threading.get_ident())
         return self._handling.watched(self, self.__next__)
-
-    def __next__(self) -> ConsumedRecord[V]:
-        while (record := self._cursor.take()) is None:
-            if not self._wait(None):
-                raise StopIteration
-        return record
-
-    def batches(self) -> Iterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return Batches(self.next_batch, self._handling)
-
-    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        """Return the next batch, or None at the end. An interrupted call loses no records.
-
-        Raises:
-            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
-        """
-        timeout_s = _seconds(timeout_s)
-        while (batch := self._cursor.take_batch(self._source._watcher)) is None:
-            if not in_time(self._wait(timeout_s), timeout_s):
-                return None
-        return batch
-
-    def getmany(
-        self, timeout_s: float = 0.0, *, max_records: int | None = None
-    ) -> list[ConsumedRecord[V]]:
-        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
-        there is none in time. The list ends before an undecodable record, for which the next call
-        raises."""
-        limit = record_limit(max_records)
-        wait_s = _seconds(timeout_s)
-        self._handling.note_read(threading.get_ident())
-        records = self._source._new_list()
-        while not self._cursor.take_many(records, limit, max_pages=1):
-            if not self._wait(wait_s):
-                return []
-        return records
 
     def work(
         self,
@@ -187,11 +153,6 @@ class SyncRecordSource(Generic[V]):
         This returns at once, and is safe in a signal handler and in any thread.
         """
         self._source.stop()
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
-        return self._cursor.is_stopped
 
     def close(self) -> None:
         """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
@@ -256,8 +217,53 @@ class SyncRecordSource(Generic[V]):
         self._on_drop.detach()
         ending.warn_of_guess()
 
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
-def _seconds(timeout_s: float | None) -> float | None:
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    def __next__(self) -> ConsumedRecord[V]:
+        while (record := self._cursor.take()) is None:
+            if not self._wait(None):
+                raise StopIteration
+        return record
+
+    def batches(self) -> Iterator[ConsumedBatch[V]]:
+        """Iterate over the records batch by batch. The position moves when a batch is returned."""
+        return Batches(self.next_batch, self._handling)
+
+    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        """Return the next batch, or None at the end. An interrupted call loses no records.
+
+        Raises:
+            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
+        """
+        timeout_s = None if timeout_s is None else _seconds(timeout_s)
+        while (batch := self._cursor.take_batch(self._watcher)) is None:
+            if not in_time(self._wait(timeout_s), timeout_s):
+                return None
+        return batch
+
+    def getmany(
+        self, timeout_s: float = 0.0, *, max_records: int | None = None
+    ) -> list[ConsumedRecord[V]]:
+        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
+        there is none in time. The list ends before an undecodable record, for which the next call
+        raises."""
+        timeout_s = _seconds(timeout_s)
+        limit = record_limit(max_records)
+        self._handling.note_read(threading.get_ident())
+        records = [] if self._watcher is None else self._watcher.new_list()
+        while not self._cursor.take_many(records, limit, max_pages=1):
+            if not self._wait(timeout_s):
+                return []
+        return records
+
+
+def _seconds(timeout_s: Any) -> Any:
+    """Released programs may pass a negative timeout, and None to ``getmany``."""
     return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
 
 

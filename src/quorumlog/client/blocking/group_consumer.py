@@ -72,6 +72,10 @@ class SyncGroupTransaction(Outputs):
         self._background.run(self._abort())
 
 
+def _seconds(timeout_s: float) -> Any:
+    return seconds("timeout_s", timeout_s)
+
+
 class SyncGroupConsumer(Generic[V]):
     """A member of a consumer group, as :class:`GroupConsumer` describes it.
 
@@ -140,56 +144,6 @@ class SyncGroupConsumer(Generic[V]):
             self._background.run(
                 self._member.close(has_finished=has_finished, has_revoked=has_revoked)
             )
-
-    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
-        return self._handling.watched(self, self.__next__)
-
-    def __next__(self) -> ConsumedRecord[V]:
-        member = self._member
-        now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
-        if now_s() >= member.step_at_s:
-            self._cursor.clear()
-        while (record := self._cursor.take()) is None:
-            if not self._step(None):
-                raise StopIteration
-        return record
-
-    def batches(self) -> Iterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return Batches(self._next_batch, self._handling)
-
-    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
-        """Return the next batch. An interrupted call loses no records.
-
-        Raises:
-            TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
-            Closed: a consumer without ``follow`` has reached its end.
-        """
-        batch = self._next_batch(None if timeout_s is None else seconds("timeout_s", timeout_s))
-        if batch is None:
-            raise no_batch(self._cursor.is_stopped)
-        return batch
-
-    def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        if self._member.now_s() >= self._member.step_at_s:
-            self._cursor.clear()
-        while (batch := self._cursor.take_batch(self._handling)) is None:
-            if not in_time(self._step(timeout_s), timeout_s):
-                return None
-        return batch
-
-    def getmany(
-        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
-    ) -> list[ConsumedRecord[V]]:
-        """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
-        list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
-        for which the next call raises.
-        """
-        max_records = checks.number("max_records", max_records)
-        if not self._step(seconds("timeout_s", timeout_s), max_records):
-            return []
-        return self._cursor.take_many(self._handling.new_list(), max_records)
 
     def work(
         self,
@@ -263,12 +217,6 @@ class SyncGroupConsumer(Generic[V]):
         """
         self._member.stop()
 
-    @property
-    def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called, or a consumer without ``follow`` has reached its end.
-        A loop around ``getmany`` checks it."""
-        return self._cursor.is_stopped or self._member.is_at_end
-
     def _step(self, timeout_s: float | None, max_records: int | None = None) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
         member, run = self._member, self._background.run
@@ -293,6 +241,63 @@ class SyncGroupConsumer(Generic[V]):
         return SyncGroupTransaction(self._member, self._background)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
+        return self._handling.watched(self, self.__next__)
+
+    def __next__(self) -> ConsumedRecord[V]:
+        member = self._member
+        now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
+        if now_s() >= member.step_at_s:
+            self._cursor.clear()
+        while (record := self._cursor.take()) is None:
+            if not self._step(None):
+                raise StopIteration
+        return record
+
+    def batches(self) -> Iterator[ConsumedBatch[V]]:
+        """Iterate over the records batch by batch. The position moves when a batch is returned."""
+        return Batches(self._next_batch, self._handling)
+
+    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
+        """Return the next batch. An interrupted call loses no records.
+
+        Raises:
+            TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
+            Closed: a consumer without ``follow`` has reached its end.
+        """
+        timeout_s = None if timeout_s is None else _seconds(timeout_s)
+        batch = self._next_batch(timeout_s)
+        if batch is None:
+            raise no_batch(self._cursor.is_stopped)
+        return batch
+
+    def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        if self._member.now_s() >= self._member.step_at_s:
+            self._cursor.clear()
+        while (batch := self._cursor.take_batch(self._handling)) is None:
+            if not in_time(self._step(timeout_s), timeout_s):
+                return None
+        return batch
+
+    def getmany(
+        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
+    ) -> list[ConsumedRecord[V]]:
+        """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
+        list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
+        for which the next call raises."""
+        timeout_s = _seconds(timeout_s)
+        max_records = checks.number("max_records", max_records)
+        if not self._step(timeout_s, max_records):
+            return []
+        return self._cursor.take_many(self._handling.new_list(), max_records)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called, or a consumer without ``follow`` has reached its end.
+        A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped or self._member.is_at_end
 
     def open(self) -> None:
         """Join the group. Partitions are assigned while the program iterates. Can be called again.

@@ -228,10 +228,6 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._cursor.first_page()  # another task may close the consumer, and commit, meanwhile
         return self._pacer.pace()
 
-    def _new_list(self) -> list[ConsumedRecord[V]]:
-        """An empty result of ``getmany``."""
-        return self._handling.new_list() if self._has_checkpoint else []
-
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
         if not self._has_checkpoint:
             return self
@@ -284,7 +280,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         limit = record_limit(max_records)
         self._handling.note_read(asyncio.current_task())
         await self._pace()
-        records = self._new_list()
+        records = [] if self._watcher is None else self._watcher.new_list()
         while not self._cursor.take_many(records, limit, max_pages=1):
             if not await self._wait(timeout_s):
                 return []

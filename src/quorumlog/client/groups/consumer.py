@@ -219,8 +219,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
         for which the next call raises."""
         max_records = checks.number("max_records", max_records)
-        self._member.mark_processed()
-        await self._pacer.pace()
+        await self._pace_lists()
         if not await self._step(timeout_s, max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
@@ -302,6 +301,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     def _pace(self) -> Awaitable[None]:
         self._cursor.first_page()  # a commit during the pause covers the last record
+        return self._pacer.pace()
+
+    def _pace_lists(self) -> Awaitable[None]:
+        self._member.mark_processed()  # a commit during the pause covers the last list
         return self._pacer.pace()
 
     async def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
