@@ -12,7 +12,7 @@ from collections.abc import Generator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
@@ -87,6 +87,11 @@ class DeliveryFuture(asyncio.Future[T]):
     def peek_error(self) -> BaseException | None:
         """The error or cancellation, for the library's own use. asyncio then does not log it."""
         return asyncio.CancelledError() if self.cancelled() else super().exception()
+
+
+def as_delivery(future: "asyncio.Future[T]") -> DeliveryFuture[T]:
+    """For a future of a producer, whose public signatures name only the base class."""
+    return cast("DeliveryFuture[T]", future)
 
 
 class Failure:

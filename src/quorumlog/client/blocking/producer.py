@@ -18,7 +18,7 @@ from typing import Generic, Self, TypeVar
 
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import DeliveryFuture, current_feed
+from quorumlog.client.output_barrier import DeliveryFuture, as_delivery, current_feed
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
@@ -316,13 +316,13 @@ class _ThreadFuture(concurrent.futures.Future[T]):
     signal handler can leave that locked, which would stop the event loop for ever.
     """
 
-    def __init__(self, source: DeliveryFuture[T]) -> None:
+    def __init__(self, source: "asyncio.Future[T]") -> None:
         super().__init__()
-        self._source = source
+        self._source = as_delivery(source)
         self._sleepers: list[threading.Lock] = []
         self._has_ended = self._was_cancelled = False
         self.add_done_callback(_ThreadFuture._wake)  # type: ignore[arg-type]  # it gets `self`
-        source.add_done_callback(self._copy)
+        self._source.add_done_callback(self._copy)
 
     def result(self, timeout: float | None = None) -> T:
         error = self.exception(timeout)

@@ -36,7 +36,7 @@ from quorumlog.client.defaults import (
     LAST_DELIVERY_S,
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import DeliveryFuture, Failure, Losses
+from quorumlog.client.output_barrier import DeliveryFuture, Failure, Losses, as_delivery
 from quorumlog.client.producing.accumulator import ProducerBatch, Receiver
 from quorumlog.client.producing.buffer import Buffer
 from quorumlog.client.producing.callbacks import (
@@ -174,7 +174,7 @@ class SubmittedRun:
     """
 
     positions: Sequence[int]
-    acknowledged: DeliveryFuture[RunMetadata]
+    acknowledged: "asyncio.Future[RunMetadata]"
 
 
 class Inbox(Protocol):
@@ -328,7 +328,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         future = await self.submit(
             value, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
-        future.is_watched = True
+        as_delivery(future).is_watched = True
         try:
             return await future
         except QuorumlogError:
@@ -343,7 +343,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
         timestamp: datetime | int | None = None,
-    ) -> DeliveryFuture[RecordMetadata]:
+    ) -> "asyncio.Future[RecordMetadata]":
         """Queue one record. Returns a future with its acknowledgement, or with an error as
         :meth:`send` raises it.
 
@@ -457,7 +457,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             items = span.stamp_all(encoded_items(self._options.codec, records))
             async for run in self._submit_encoded(items, partition):
                 if self._tracer is not None:
-                    parts.add(run.acknowledged)
+                    parts.add(as_delivery(run.acknowledged))
                 yield run
         except (Exception, asyncio.CancelledError) as error:
             failure = error
@@ -994,7 +994,7 @@ class BulkSend(Generic[V]):
     async def add(self, records: Sequence[RecordLike | ValueItem[V]]) -> None:
         """Queue ``records``, waiting for space in the buffer. Raises what ``submit_many`` does."""
         async for chunk in self._producer._submit_runs(records, partition=self._partition):
-            chunk.acknowledged.is_watched = True
+            as_delivery(chunk.acknowledged).is_watched = True
             self._pending.append(chunk.acknowledged)
         while self._pending and self._pending[0].done():
             self._take(self._pending.popleft())
