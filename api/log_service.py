@@ -44,7 +44,6 @@ from quorumlog.api.convert import (
     start_of,
 )
 from quorumlog.api.reading.fetch_message import FetchMessage
-from quorumlog.api.reading.partition_cursor import PartitionCursor
 from quorumlog.api.serving import holds
 from quorumlog.api.serving.call_streams import one_by_one
 from quorumlog.api.serving.duplex import Duplex
@@ -77,6 +76,7 @@ from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import MAX_GROUPED_APPENDS, MAX_LISTED_PARTITIONS, MAX_VERSION, PAGE_BYTES
 
 if TYPE_CHECKING:
+    from quorumlog.api.reading.partition_cursor import PartitionCursor
     from quorumlog.api.reading.tail_readings import TailMessage, TailReadings
 
 _REFUSALS: Final = (
@@ -579,7 +579,9 @@ class LogService:
         request: quorumlog_pb2.FetchRequest | quorumlog_pb2.ConsumeRequest,
         topic_id: TopicId,
         allow_follower: bool = False,
-    ) -> PartitionCursor:
+    ) -> "PartitionCursor":
+        from quorumlog.api.reading.partition_cursor import PartitionCursor
+
         broker, topic, partition = self._broker, request.topic, request.partition
         start = start_of(request.start)
         if isinstance(start, At):
@@ -591,7 +593,7 @@ class LogService:
             broker, topic, partition, topic_id, offset, request.methods, wanted, allow_follower
         )
 
-    def _message_of(self, fetch: Fetched, cursor: PartitionCursor) -> FetchMessage:
+    def _message_of(self, fetch: Fetched, cursor: "PartitionCursor") -> FetchMessage:
         """Consumers that got the same ``fetch`` from the broker share its message."""
         key = (id(fetch), cursor.offset)
         shared = self._messages.get(key)

@@ -22,7 +22,6 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.access.quotas.storage import Storage
-from quorumlog.broker.fetcher import CATCHING_UP, Fetcher, end_for
 from quorumlog.broker.response_memory import (
     Hold,
     ResponseMemory,
@@ -62,6 +61,7 @@ from quorumlog.partition.selections import SelectingReader, Selections
 from quorumlog.partition.transactions import Confirmation
 from quorumlog.partition.uploaded import (
     aborted_of,
+    end_for,
     stable_offset_of,
     start_of,
     wait_until_stable,
@@ -102,6 +102,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
     from quorumlog.broker.backups.reading import LogReading
     from quorumlog.broker.backups.staging import Staging
+    from quorumlog.broker.fetcher import Fetcher
     from quorumlog.control.placement.balance import Plan
     from quorumlog.log.format.transaction_end import TransactionEnd
     from quorumlog.partition.record_counts import Unread
@@ -134,9 +135,6 @@ class Broker:
         self._membership = membership
         self.storage = Storage(self._metadata)
         self.response_memory = ResponseMemory()
-        self.fetcher = Fetcher(
-            host, controller.partitions, controller.bucket_reader, self.response_memory
-        )
         self.converted_bytes = 0
         """The sum of the bodies that were converted for the setting ``compression``. That has no
         pauses, so a caller with many batches lets other tasks run as this grows."""
@@ -171,7 +169,14 @@ class Broker:
         )
         self.bucket = controller.bucket
 
-    # Only backups need the next parts, and import them.
+    # Only reads and backups need the next parts, and import them.
+
+    @cached_property
+    def fetcher(self) -> "Fetcher":
+        from quorumlog.broker.fetcher import Fetcher
+
+        machines, bucket = self._controller.partitions, self._controller.bucket_reader
+        return Fetcher(self._host, machines, bucket, self.response_memory)
 
     @cached_property
     def log_reading(self) -> "LogReading":
@@ -1136,7 +1141,9 @@ class Broker:
         if replica is None:
             raise NotLeader("this node has no replica of the partition", self._leader_address(info))
         if replica.pending_state is not None:
-            raise NotLeader(CATCHING_UP, self._leader_address(info))
+            raise NotLeader(
+                "this node's replica of the partition is catching up", self._leader_address(info)
+            )
         term, last_index = replica.core.term, replica.log.last_index
         if replica.serving and is_left_behind(term, last_index, info.config_index):
             raise NotLeader("the partition has continued without this node's replica")

@@ -30,6 +30,7 @@ from quorumlog.partition.machine import PartitionMachine
 from quorumlog.partition.uploaded import (
     UploadedRecords,
     aborted_of,
+    end_for,
     is_full,
     stable_offset_of,
     start_of,
@@ -55,8 +56,6 @@ if TYPE_CHECKING:
     from quorumlog.log.reading.aborted import AbortedRanges
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.scans import Scans
-
-CATCHING_UP: Final = "this node's replica of the partition is catching up"
 
 _STABLE: Final = Isolation.STABLE  # an attribute of an enum is slow
 
@@ -234,7 +233,7 @@ class Fetcher:
         start, committed = start_of(replica), replica.high_watermark.value
         end = stable_offset_of(replica) if isolation is _STABLE else committed
         if offset < start and not self._uploaded(replica).is_known:
-            raise NotLeader(CATCHING_UP)
+            raise NotLeader("this node's replica of the partition is catching up")
         if not start <= offset <= committed:
             raise OffsetOutOfRange(offset, start, end)
         return start, end
@@ -265,7 +264,7 @@ class Fetcher:
             if offset >= replica.log.start_offset:
                 raise
             if replica.pending_state is not None:
-                raise NotLeader(CATCHING_UP) from None
+                raise NotLeader("this node's replica of the partition is catching up") from None
             return None
         await defer(Work.READ)  # for the caller, which converts and sends them
         return Fetch(found.data, found.next_offset, read.start, read.end, False, found.is_plain)
@@ -332,8 +331,3 @@ class Fetcher:
         from quorumlog.partition.scans import Scans  # only filtered reads need it
 
         return Scans(self._host.reads)
-
-
-def end_for(isolation: Isolation, replica: Replica) -> int:
-    """The offset at which a reader with ``isolation`` stops."""
-    return stable_offset_of(replica) if isolation is _STABLE else replica.high_watermark.value

@@ -30,6 +30,7 @@ import quorumlog.api.writing.produce_stream
 import quorumlog.broker.backups.object_reading
 import quorumlog.broker.backups.reading
 import quorumlog.broker.backups.staging
+import quorumlog.broker.fetcher
 import quorumlog.broker.table_deletion
 import quorumlog.cleaning.aborted
 import quorumlog.cleaning.producer_memory

@@ -45,6 +45,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.partition.bucket.catalog import NOT_ERASED, Catalog
 from quorumlog.partition.bucket.reader import BY_OFFSET, BucketReader
 from quorumlog.partition.machine import PartitionMachine
+from quorumlog.partition.values import Isolation
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import together
@@ -84,6 +85,13 @@ def stable_offset_of(replica: Replica) -> int:
         return replica.high_watermark.value
     # A replica that applies its log again passes through transactions whose records are deleted.
     return max(machine.transactions.first_open_offset, start_of(replica))
+
+
+def end_for(isolation: Isolation, replica: Replica) -> int:
+    """The offset at which a reader with ``isolation`` stops."""
+    if isolation is Isolation.STABLE:
+        return stable_offset_of(replica)
+    return replica.high_watermark.value
 
 
 def aborted_of(replica: Replica) -> "AbortedRanges | None":
