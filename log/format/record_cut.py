@@ -96,11 +96,14 @@ def cut_time(rest: bytes) -> int:
     """
     if not 2 <= len(rest) <= MAX_TIME_BYTES or rest[0] != TIME_TAG:
         raise Unusual
-    if rest[-1] > 0x7F:
+    number = rest[-1]
+    if number > 0x7F:
         raise Unusual
-    number, end = read_varint(rest, 1)
-    if end != len(rest):
-        raise Unusual
+    # The end is known, so this goes from the highest bits down, faster than `read_varint`.
+    for byte in rest[-2:0:-1]:
+        if byte < 0x80:
+            raise Unusual
+        number = number * 0x80 + (byte - 0x80)
     return ~(number >> 1) if number & 1 else number >> 1
 
 
