@@ -238,6 +238,6 @@ def test_a_logging_handler_gets_the_records_of_the_node_and_of_asyncio(run):
     assert {"leadership_won", "Using"} <= events
 
 
-@pytest.mark.parametrize("address", ["memory:", SHARED])
+@everywhere
 def test_logging_handlers_are_as_before_when_the_last_client_has_closed(run, address):
     assert run(FILTERS, address) == ["2", "2"]

@@ -2,6 +2,7 @@
 
 import logging
 import threading
+from contextlib import closing
 from contextvars import ContextVar
 from queue import SimpleQueue
 
@@ -38,7 +39,8 @@ def handler():
     loggers = [logging.getLogger(name) for name in ("quorumlog.test", log_relay.__name__)]
     for logger in loggers:
         logger.addHandler(handler)
-    yield handler
+    with closing(log_relay.HandlerGuard()):
+        yield handler
     for logger in loggers:
         logger.removeHandler(handler)
 
@@ -65,7 +67,7 @@ def test_a_handler_that_fails_gets_the_next_record_with_its_context(handler):
 
 def test_handlers_for_files_stay_as_they_are(tmp_path, caplog):
     handlers = logging.StreamHandler(), logging.FileHandler(tmp_path / "log", delay=True)
-    with log_relay.relaying():
+    with closing(log_relay.HandlerGuard()):
         assert [each.filters for each in (*handlers, caplog.handler)] == [[], [], []]
 
 
@@ -76,13 +78,14 @@ def test_a_handler_whose_stream_is_not_available_gets_the_filter():
             raise RuntimeError("outside of a request")
 
     handler = PerRequest()
-    with log_relay.relaying():
+    with closing(log_relay.HandlerGuard()):
         assert len(handler.filters) == 1
 
 
-def test_the_root_logger_is_served_without_the_private_list_of_handlers(handler, monkeypatch):
+def test_the_root_logger_is_served_without_the_private_list_of_handlers(monkeypatch):
+    handler = Gated()
     with monkeypatch.context() as patch:
         patch.setattr(logging.root, "handlers", [handler])
         patch.setattr(logging, "_handlerList", None)
-        with log_relay.relaying():
+        with closing(log_relay.HandlerGuard()):
             assert len(handler.filters) == 1

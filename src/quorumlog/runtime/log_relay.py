@@ -10,7 +10,7 @@ a client, and their lines must not be late when the program crashes.
 
 This alters objects of the program, but nothing else keeps such handlers working: a queue behind our
 own loggers would miss the records of callbacks and of asyncio. The filter passes the records of all
-other threads, and is removed when the last of these threads ends.
+other threads, and is removed when the last client has closed.
 """
 
 import atexit
@@ -37,31 +37,51 @@ _PLAIN_MODULES: Final = ("logging", "_pytest.logging")
 """The second has ``caplog``, which a test reads at once."""
 
 _this_thread: Final = threading.local()
+_guards: Final[set["HandlerGuard"]] = set()
+_newest_handler: list[ref[logging.Handler]] = []
 
 
 @contextmanager
 def relaying(is_on: bool = True) -> Iterator[None]:
     """Pass the records that this thread logs within the block to the relay thread."""
     before = is_relaying()
-    block = object()
     try:
         _this_thread.is_relaying = is_on
-        if is_on:
-            _filters.hold(block)
         yield
     finally:
         _this_thread.is_relaying = before
-        _filters.release(block)
 
 
 def is_relaying() -> bool:
     return getattr(_this_thread, "is_relaying", False)
 
 
+class HandlerGuard:
+    """The handlers have the filter from the creation of a guard until all guards are closed.
+
+    There is no lock: a signal handler could interrupt its holder, and wait for a client's thread.
+    """
+
+    def __init__(self) -> None:
+        _guards.add(self)
+        _add_filters()
+
+    def close(self) -> None:
+        _guards.discard(self)
+        for reference in list(_all_handlers()):
+            handler = reference()
+            if handler is not None and _has_filter(handler):
+                others = [each for each in handler.filters if not isinstance(each, _Filter)]
+                if _guards:  # only now, because another thread may just have opened one
+                    return
+                handler.filters = others
+
+
 def guard_handlers() -> None:
     """Add the filter to new handlers. Call this before waiting for a thread that relays, and before
     logging in one. Without a new handler, it costs one comparison."""
-    _filters.add()
+    if _guards and _all_handlers()[-1:] != _newest_handler:
+        _add_filters()
 
 
 def _all_handlers() -> list[ref[logging.Handler]]:
@@ -71,47 +91,15 @@ def _all_handlers() -> list[ref[logging.Handler]]:
     return [ref(each) for each in logging.root.handlers] if handlers is None else handlers
 
 
-class _Filters:
-    """Keeps the filter on the handlers while any thread is in a block of :func:`relaying`.
-
-    Each change gives a handler a new list of filters, because threads may be iterating the old one.
-    """
-
-    def __init__(self) -> None:
-        self.reset()
-
-    def reset(self) -> None:
-        self._lock = threading.RLock()  # a finalizer or a signal handler may use a client
-        self._blocks: set[object] = set()
-        self._newest: list[ref[logging.Handler]] = []
-
-    def hold(self, block: object) -> None:
-        with self._lock:
-            self._blocks.add(block)
-            self.add()
-
-    def add(self) -> None:
-        if _all_handlers()[-1:] == self._newest:
-            return
-        with self._lock:
-            handlers = list(_all_handlers()) if self._blocks else []
-            for reference in handlers:
-                handler = reference()
-                if handler is not None and _needs_filter(handler):
-                    # First, so that the other filters run once.
-                    handler.filters = [_Filter(reference), *handler.filters]
-            self._newest = handlers[-1:]
-
-    def release(self, block: object) -> None:
-        with self._lock:
-            self._blocks.discard(block)
-            if self._blocks:
-                return
-            self._newest = []
-            for reference in list(_all_handlers()):
-                handler = reference()
-                if handler is not None and _has_filter(handler):
-                    handler.filters = [it for it in handler.filters if not isinstance(it, _Filter)]
+def _add_filters() -> None:
+    global _newest_handler
+    handlers = list(_all_handlers())
+    for reference in handlers:
+        handler = reference()
+        if handler is not None and _needs_filter(handler):
+            # First, so that the other filters run once. A new list, as threads may be in the old.
+            handler.filters = [_Filter(reference), *handler.filters]
+    _newest_handler = handlers[-1:]
 
 
 def _has_filter(handler: logging.Handler) -> bool:
@@ -195,8 +183,7 @@ def _report_dropped(count: int) -> None:
     logging.getLogger(__name__).warning("log_lines_dropped lines=%d", count, extra=fields)
 
 
-_filters: Final = _Filters()
-at_fork(after_in_child=_filters.reset)
+at_fork(after_in_child=_guards.clear)
 _relay: Final = _Relay()
 at_fork(after_in_child=_relay.reset)
 atexit.register(_relay.wait)  # runs before `logging` closes the handlers

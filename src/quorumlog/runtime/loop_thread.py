@@ -11,13 +11,14 @@ import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable
+from contextlib import closing
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from quorumlog.runtime.calling_thread import call_soon_if_open, mark_loop_thread
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.latch import Latch
-from quorumlog.runtime.log_relay import relaying
+from quorumlog.runtime.log_relay import HandlerGuard, relaying
 from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.unpatched import original
 from quorumlog.signal_handlers import reraise_interruption
@@ -73,7 +74,8 @@ class LoopThread:
         self._is_reusable = False
         self._generators: WeakSet[AsyncGenerator[Any, Any]] = WeakSet()
         idle_loop = pool.take() if pool else None
-        with relaying():  # asyncio logs here, and a handler would start the client again
+        # asyncio logs here, and a handler would start the client again.
+        with closing(HandlerGuard()), relaying():
             self.loop = idle_loop or new_event_loop()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()

@@ -13,7 +13,7 @@ import asyncio
 import atexit
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from typing import Any, Final
 
 from quorumlog.client.known_store import KnownStore
@@ -24,6 +24,7 @@ from quorumlog.node.core import Executors, new_threads
 from quorumlog.runtime.affinity import at_fork, check_threads
 from quorumlog.runtime.background_loop import close_in_subinterpreter
 from quorumlog.runtime.cpython import is_subinterpreter
+from quorumlog.runtime.log_relay import HandlerGuard
 from quorumlog.runtime.loop_tasks import LoopTasks
 from quorumlog.runtime.loop_thread import LoopThread
 
@@ -124,7 +125,8 @@ async def serve_shared(
         _tell_if_alone(nodes)
     node = nodes[key]
     try:
-        await node.serve(link, client_loop, may_write=may_write, store=store)
+        with closing(HandlerGuard()):
+            await node.serve(link, client_loop, may_write=may_write, store=store)
     finally:
         if not node.clients:
             del nodes[key]
