@@ -10,7 +10,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.memory.tail_budget import BATCH_COST_BYTES, TailBudget
+from quorumlog.log.memory.tail_budget import TailBudget
 from quorumlog.log.opening.recovery import RecoveryReport, recover
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.reader import Fetched
@@ -24,7 +24,6 @@ from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Clock, Disk
-from quorumlog.types import Index, Offset
 
 __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentInfo"]
 
@@ -180,21 +179,21 @@ class Log(ReadableLog):
         if self._writer.durable_start != self._state.start_offset:
             return True
         if layout.only_append is not None:
-            return layout.journaled_index != layout.next_index - 1
+            return layout.journaled_index != layout.last_index
         if layout.pending or layout.taken:
             return True
         due_s = self._flusher.sync_due_s
         return (
             # The disk became full after the batches were written, and that flush did not report
             # them.
-            layout.written_index < layout.next_index - 1
+            layout.written_index < layout.last_index
             or (due_s is not None and self._state.clock.monotonic_s() >= due_s)
         )
 
     def watch_space(self, on_short: Callable[[], None]) -> None:
         """Call ``on_short`` when the log cannot reserve as much disk space as it wants. The thread
         that writes calls it."""
-        self._writer.on_space_short = on_short
+        self._writer.watch_space(on_short)
 
     @property
     def is_partly_flushed(self) -> bool:
@@ -210,7 +209,7 @@ class Log(ReadableLog):
         work = layout.only_append
         if (
             work is None
-            or layout.journaled_index == layout.next_index - 1
+            or layout.journaled_index == layout.last_index
             or work.segment.end - work.byte_position > _SMALL_FLUSH_BYTES
             or writer.durable_start != state.start_offset
         ):
@@ -250,15 +249,10 @@ class Log(ReadableLog):
         """
         state, budget = self._state, self._tail_budget
         with state.lock:
-            if state.is_closed or state.fence_reason is not None:
-                state.check_usable()
+            state.check_usable()
             size_bytes = self._layout.append(batches, state.clock)
         if budget is not None:
-            newest = budget.newest
-            newest.next_indexes[state] = self._layout.next_index
-            newest.cost_bytes += size_bytes + len(batches) * BATCH_COST_BYTES
-            if newest.cost_bytes >= budget.generation_bytes:
-                budget.advance()
+            budget.appended(state, len(batches), size_bytes)
 
     def truncate(self, from_index: int) -> None:
         """Remove the batches from ``from_index`` on. Durable when a later ``flush`` returns.
@@ -310,13 +304,7 @@ class Log(ReadableLog):
         Raises:
             InvariantViolation: the log does not contain ``index``.
         """
-        if index >= self._layout.next_index:
-            raise InvariantViolation(
-                f"{self._state.directory}: batch {index} cannot be committed: the last batch is "
-                f"{self.last_index}"
-            )
-        if index > self._state.commit_floor:
-            self._state.commit_floor = Index(index)
+        self._state.advance_commit_floor(index)
 
     def expire_before(self, index: int) -> None:
         """Keep the batches before ``index`` in memory only until they are written."""
@@ -356,8 +344,7 @@ class Log(ReadableLog):
                 f"{self._state.directory}: records before {offset} cannot be deleted: only those "
                 f"before {committed} are committed"
             )
-        with self._state.lock:
-            self._state.start_offset = Offset(max(offset, self._state.start_offset))
+        self._state.advance_start(offset)
 
     # Disk work. These methods block.
 
@@ -416,7 +403,7 @@ class Log(ReadableLog):
                     reported.add(missing.file)
                     on_missing(missing)
 
-        self._flusher.presence.check_sealed = check
+        self._flusher.presence.watch_sealed(check)
 
     @property
     def loss(self) -> IncompleteLog | None:

@@ -17,7 +17,7 @@ from operator import attrgetter
 from typing import Final
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind, size_of
+from quorumlog.log.format.batch import Batch, Kind, size_of
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.barriers import Barriers
@@ -30,7 +30,7 @@ from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer
-from quorumlog.types import Index, Offset, RaftGroupId
+from quorumlog.types import Index, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -53,6 +53,7 @@ _STEP_BATCHES: Final = 32
 _MIN_RUN: Final = 4
 """Fewer batches are faster one by one."""
 
+_RECORDS: Final = Kind.RECORDS
 _KIND: Final = attrgetter("header.kind")
 _LAST_INDEX: Final = attrgetter("header.last_index")
 
@@ -198,24 +199,20 @@ class Applier:
             steps = self._ends_of_runs(self._applies_runs, batches[:count])
         for batch in steps:
             header = batch.header
-            last_index = header.index + header.index_count - 1
+            last_index = header.last_index
             if last_index > commit_index:
                 break
             result = self._state_machine.apply(batch)
-            self.applied_index, saver.last = Index(last_index), header
-            if (next_offset := header.base_offset + header.record_count) > watermark.value:
-                watermark.value = Offset(next_offset)
-                if watermark.waiting:
-                    watermark.wake()
+            self.applied_index = last_index
+            is_save_due = saver.applied(header)
+            watermark.advance(header.next_offset)
             if proposals.waiting:
                 proposals.committed(header, result)
-            if header.kind:  # RECORDS is 0
+            if header.kind is not _RECORDS:
                 self._applied_other(batch)
-            saver.unsaved_bytes += HEADER_SIZE + header.body_length + saver.batch_bytes
-            if saver.unsaved_bytes >= saver.due_bytes:
+            if is_save_due:
                 saver.save_soon(self._failed)
-        if self._barriers.confirmed_reads:
-            self._barriers.applied(self.applied_index)
+        self._barriers.applied(self.applied_index)
 
     def _install_pending(self, state: StateSnapshot) -> None:
         """Continue from ``state`` if all batches in it are committed here."""
@@ -243,11 +240,10 @@ class Applier:
         one: the others are applied together just before it is returned."""
         for kind, group in groupby(batches, _KIND):
             run = list(group)
-            if kind is Kind.RECORDS and len(run) > 1:
+            if kind is _RECORDS and len(run) > 1:
                 earlier, run = run[:-1], run[-1:]
                 machine.apply_records(earlier)
-                saver = self._saver
-                saver.unsaved_bytes += size_of(earlier) + len(earlier) * saver.batch_bytes
+                self._saver.count_run(earlier)
             yield from run
 
     def _applied_other(self, batch: Batch) -> None:

@@ -12,7 +12,7 @@ class Barriers:
 
     def __init__(self) -> None:
         self._unconfirmed: dict[int, asyncio.Future[Index]] = {}
-        self.confirmed_reads: deque[tuple[Index, asyncio.Future[Index]]] = deque()
+        self._confirmed: deque[tuple[Index, asyncio.Future[Index]]] = deque()
 
     def add(self, core: RaftCore, applied_index: Index, now: float) -> "asyncio.Future[Index]":
         """Add a read. With a valid lease it may be done at once. The future may be ignored, even if
@@ -26,7 +26,7 @@ class Barriers:
         if index is None:
             self._unconfirmed[core.read(now)] = barrier
         elif index > applied_index:
-            self.confirmed_reads.append((index, barrier))
+            self._confirmed.append((index, barrier))
         else:
             barrier.set_result(applied_index)
             return barrier  # a callback would cost a turn of the event loop
@@ -37,11 +37,11 @@ class Barriers:
         """The core has confirmed read ``number``. Its ``index`` may still have to be applied."""
         barrier = self._unconfirmed.pop(number, None)
         if barrier is not None:
-            self.confirmed_reads.append((index, barrier))
+            self._confirmed.append((index, barrier))
 
     def applied(self, index: Index) -> None:
         """Everything through ``index`` was applied."""
-        waiting = self.confirmed_reads
+        waiting = self._confirmed
         # A read behind one with a later index waits slightly longer than necessary.
         while waiting and waiting[0][0] <= index:
             _, barrier = waiting.popleft()
@@ -58,10 +58,10 @@ class Barriers:
     def fail(self, error: Exception) -> None:
         """Nothing more will be applied here."""
         self.deposed(error)
-        for _, barrier in self.confirmed_reads:
+        for _, barrier in self._confirmed:
             if not barrier.done():
                 barrier.set_exception(error)
-        self.confirmed_reads.clear()
+        self._confirmed.clear()
 
 
 def _note(barrier: "asyncio.Future[Index]") -> None:

@@ -123,7 +123,7 @@ class CoreDriver:
 
     def schedule_drain(self) -> None:
         """Handle the outputs of the core in the next round."""
-        self._work.to_drive[self._replica] = None
+        self._work.to_drive.add(self._replica)
         self._work.wake()
 
     def guarded(self, function: Callable[..., object], *arguments: object) -> None:
@@ -135,19 +135,17 @@ class CoreDriver:
 
     def transfer_leadership(self, target: NodeId) -> None:
         """Raises as :meth:`RaftCore.transfer_leadership`."""
-        # A quiesced group has no timer that updates them.
-        self.update_delays()
         # The target saves its vote before it requests others, and the others save theirs before
         # they respond.
         delays_s = [self._disk.delay_of(voter) for voter in self._core.members.voters]
-        self._core.disk_delay_s = min(max([self._core.disk_delay_s, *delays_s]), MAX_SLACK_S)
+        self.update_delays(other_disks_s=max(delays_s, default=0.0))
         self._core.transfer_leadership(target, self._clock.monotonic_s())
         self.schedule_drain()
 
-    def update_delays(self) -> None:
+    def update_delays(self, other_disks_s: float = 0.0) -> None:
         """Tell the core the present delays of messages and disks."""
-        self._core.timeout_slack_s = self._timeout_slack_s()
-        self._core.disk_delay_s = min(self._disk.delay_s(), MAX_SLACK_S)
+        disk_delay_s = min(max(self._disk.delay_s(), other_disks_s), MAX_SLACK_S)
+        self._core.set_delays(self._timeout_slack_s(), disk_delay_s)
 
     def give_up_leadership(self) -> None:
         """If this node leads, transfer leadership to the voter that has most of the log."""
@@ -177,11 +175,11 @@ class CoreDriver:
             if core.has_outputs:
                 self._take_ready()
             # The stages ask this, not the core: the commit that leaves a leader alone has outputs.
-            self.persister.is_only_member = core.leads_alone
+            self.persister.note_members(is_only_member=core.leads_alone)
             if replica.takes_part:
                 replica.outputs_handled()
             if replica.takes_part and self.persister.start():
-                self._work.to_sync[replica] = None
+                self._work.to_sync.add(replica)
                 self._work.wake()
             if not core.quiesced:
                 self._arm_timer()
@@ -334,7 +332,7 @@ class CoreDriver:
             if self._core.role is Role.LEADER:
                 # The others were not late: their responses during this pause have not been read
                 # yet.
-                self._core.timeout_slack_s += late_s
+                self._core.set_delays(self._core.timeout_slack_s + late_s, self._core.disk_delay_s)
             elif late_s > heartbeat_s and deadline != self._postponed_deadline:
                 # This process was paused: messages of the leader during the pause have not been
                 # read yet.

@@ -195,7 +195,6 @@ class GroupHost:
             round_executor=round_executor,
             flushes=flushes,
             work=work,
-            slow_s=self._config.slow_disk_s,
             reserve=self.space.reserve,
             write_back=self.complete_files,
         )
@@ -241,6 +240,8 @@ class GroupHost:
             space=self.space,
             on_event=self._report,
             on_damage=self._damaged,
+            start_empty=self.clean_points.empty,
+            set_aside=self._set_aside,
             install=self._install,
         )
         self.file_watch = FileWatch(
@@ -472,8 +473,6 @@ class GroupHost:
         finally:
             self.journal.group_opened()
         self.replicas[group] = replica
-        replica.start_empty = partial(self.clean_points.empty, group)
-        replica.set_aside = partial(self._set_aside, replica)
         self._quiescer.opened(replica)
         if not self._config.is_alone:
             self._clocks.start()

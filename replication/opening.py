@@ -79,6 +79,8 @@ class Opener:
         space: SpaceMonitor,
         on_event: Callable[[Replica, Event], None],
         on_damage: Callable[[Replica, Corrupt], None],
+        start_empty: Callable[[RaftGroupId, Index], None],
+        set_aside: Callable[[Replica], None],
         install: Callable[[Replica, StateSnapshot], None],
     ) -> None:
         """Nothing is opened any more if ``is_closing()`` is True.
@@ -106,6 +108,8 @@ class Opener:
         self._space = space
         self._on_event = on_event
         self._on_damage = on_damage
+        self._start_empty = start_empty
+        self._set_aside = set_aside
         self._install = install
 
     async def open(
@@ -251,6 +255,8 @@ class Opener:
             work=self._work,
             catch_up=partial(self._catch_up_of, spec, opened.removed_at),
             on_damage=self._on_damage,
+            start_empty=self._start_empty,
+            set_aside=self._set_aside,
             hard_state_executor=self._hard_state_executor,
         )
 

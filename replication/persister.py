@@ -6,16 +6,28 @@ syncs the new batches of the log.
 
 The driver of a replica hands over both with ``enqueue``, and then calls ``start``, which saves. The
 pipeline flushes: with the journal while several groups of the node write, and otherwise by calling
-``flush``.
+``flush``. The state of the flush changes only in these ways:
+
+==========  ==========================================================  ==========
+from        by                                                          to
+==========  ==========================================================  ==========
+idle        ``flush``                                                   direct
+direct      the end of that flush                                       idle
+idle        ``wait_for_journal``                                        queued
+queued      ``journal_declined``                                        idle
+queued      ``journal_write_began``                                     journaling
+journaling  ``journal_write_succeeded``, ``journal_write_failed``       idle
+==========  ==========================================================  ==========
+
+Any other call raises InvariantViolation, and so does a write that begins during a save.
 """
 
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal, Protocol
 
-from quorumlog.errors import DiskFull
-from quorumlog.log.config import FSYNC_INTERVAL
+from quorumlog.errors import DiskFull, InvariantViolation
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
@@ -30,6 +42,8 @@ from quorumlog.types import METADATA_GROUP, RaftGroupId
 TIMER_STEP_S: Final = 0.001
 """uvloop rounds delays to milliseconds. A shorter timer would fire at once, again and again, until
 its time has come."""
+
+_FlushState = Literal["idle", "direct", "queued", "journaling"]
 
 
 class SharedJournal(Protocol):
@@ -66,17 +80,8 @@ class Persister:
         messages: they wait for the next flush. A running one has taken its own with it.
         is_saving: term and vote are not on disk yet. Until then this node cannot take part in an
             election.
-        is_flushing: the log is being flushed, or belongs to a round of the journal.
-        needs_next_flush: there is more to flush when that has ended.
-        is_checkpoint_due: the next flush has to be one of the log itself, even if all batches are
-            durable.
-        slow_from_s: from when the running flush counts as slow, on the monotonic clock.
-        journal: None: every flush is one of the log itself.
-        is_in_journal: the journal keeps rounds for this log.
         full: the error of a full disk until the next attempt to write; otherwise None.
         full_in_a_row: the number of such errors since the last flush that has succeeded.
-        has_waiting_leader: the leader has a command for this replica that follows batches which are
-            not written yet.
         is_only_member: ``RaftCore.leads_alone`` when the driver last took the outputs of the core.
     """
 
@@ -94,26 +99,26 @@ class Persister:
         "_hard_state_executor",
         "_hard_state_file",
         "_hard_state_messages",
+        "_has_waiting_leader",
+        "_is_checkpoint_due",
+        "_is_fenced",
         "_is_save_refused",
+        "_journal",
         "_log",
         "_loop",
+        "_needs_next_flush",
         "_replica",
         "_reserve",
         "_saving",
+        "_slow_from_s",
+        "_state",
         "_sync_timer",
         "_work",
         "full",
         "full_in_a_row",
-        "has_waiting_leader",
-        "is_checkpoint_due",
-        "is_flushing",
-        "is_in_journal",
         "is_only_member",
         "is_saving",
-        "journal",
         "messages",
-        "needs_next_flush",
-        "slow_from_s",
     )
 
     def __init__(
@@ -137,16 +142,20 @@ class Persister:
         the log as ``group``. Each flush that succeeds is added to ``work`` for ``replica``."""
         self.messages: list[Outgoing] = []
         self.is_saving = False
-        self.is_flushing = False
-        self.needs_next_flush = False
-        self.is_checkpoint_due = False
-        self.slow_from_s = 0.0
-        self.journal = journal
-        self.is_in_journal = False
         self.full: DiskFull | None = None
         self.full_in_a_row = 0
-        self.has_waiting_leader = False
         self.is_only_member = False
+        self._state: _FlushState = "idle"
+        self._needs_next_flush = False
+        """There is more to flush when the present flush has ended."""
+        self._is_checkpoint_due = False
+        """The next flush has to be a direct one, even if all batches are durable."""
+        self._slow_from_s = 0.0
+        """From when the present flush counts as slow, on the monotonic clock."""
+        self._has_waiting_leader = False
+        self._is_fenced = False
+        self._journal = journal
+        """None: every flush is a direct one."""
         self._group = group
         self._log = log
         self._hard_state_file = hard_state_file
@@ -168,18 +177,40 @@ class Persister:
         self._is_save_refused = False
         """There was no space for term and vote. That is rare, because the file already exists."""
         self._flush: asyncio.Future[Any] | None = None
-        """The flush of the log itself, while it runs on the executor."""
+        """The direct flush, while it runs on the executor."""
         self._flush_messages: list[Outgoing] = []
-        """They wait for the running flush of the log itself."""
+        """They wait for the running flush or journal write."""
         self._sync_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_flushing(self) -> bool:
+        """Whether the log is being flushed, or waits for the journal."""
+        return self._state != "idle"
+
+    @property
+    def can_flush(self) -> bool:
+        return self._state == "idle" and not self.is_saving and self.full is None
+
+    @property
+    def may_use_journal(self) -> bool:
+        """Whether a journal write can take the place of the next flush."""
+        return self._journal is not None and not self._is_checkpoint_due
+
+    def note_members(self, *, is_only_member: bool) -> None:
+        self.is_only_member = is_only_member
+
+    def expect_command(self) -> None:
+        """The leader has a command for this replica that follows batches which are not written yet.
+        Until they are, they may use the disk reserve."""
+        self._has_waiting_leader = True
 
     def take_slow_flush(self) -> bool:
         """Whether a flush has been in progress for ``slow_disk_s``. True again after each further
         period."""
         now = self._clock.monotonic_s()
-        if not self.is_flushing or now < self.slow_from_s:
+        if not self.is_flushing or now < self._slow_from_s:
             return False
-        self.slow_from_s = now + self._config.slow_disk_s
+        self._slow_from_s = now + self._config.slow_disk_s
         return True
 
     def enqueue(
@@ -195,10 +226,14 @@ class Persister:
         """
         if hard_state is not None:
             self._hard_state, self.is_saving = hard_state, True
-        self.messages += messages
         self._hard_state_messages += hard_state_messages
-        limit = self._config.max_waiting_messages
-        del self.messages[:-limit], self._hard_state_messages[:-limit]
+        del self._hard_state_messages[: -self._config.max_waiting_messages]
+        self.send_after_flush(messages)
+
+    def send_after_flush(self, messages: Sequence[Outgoing]) -> None:
+        """As :meth:`enqueue` with only ``messages``."""
+        self.messages += messages
+        del self.messages[: -self._config.max_waiting_messages]
 
     def start(self) -> bool:
         """Start a save or a checkpoint if one is due, and release the messages that wait for
@@ -212,8 +247,8 @@ class Persister:
         if self.is_saving or self.full is not None:
             return False
         if self.is_flushing:
-            return bool(self.messages) or self.is_checkpoint_due or self._log.dirty
-        if self.is_checkpoint_due:
+            return bool(self.messages) or self._is_checkpoint_due or self._log.dirty
+        if self._is_checkpoint_due:
             self.flush()
         elif self._log.dirty:
             return True
@@ -222,27 +257,33 @@ class Persister:
         return False
 
     def flush(self) -> None:
-        """Flush the log itself, if it needs that. No save or flush is in progress, and the disk is
-        not known to be full."""
+        """Flush the log directly, if it needs that."""
+        if self._state != "idle":
+            raise self._unexpected("idle")
         log = self._log
         batches = log.small_flush_batches
-        if not (batches or self.is_checkpoint_due or log.dirty):
+        if not (batches or self._is_checkpoint_due or log.dirty):
             self._release()
             return
-        messages, self.messages = self.messages, []
-        self.is_flushing, self._flush_messages = True, messages
-        self.slow_from_s = self._clock.monotonic_s() + self._config.slow_disk_s
+        self._begin_write("direct")
+        self._slow_from_s = self._clock.monotonic_s() + self._config.slow_disk_s
         self._flush = self._flushes.run(
             partial(self._reserve.covering, log.flush, self._purpose),
             self._flush_ended,
             self._executor,
             # With other members, the event loop has their messages to handle meanwhile.
-            is_small=not self.is_checkpoint_due
+            is_small=not self._is_checkpoint_due
             and (batches == 1 or (batches > 1 and self.is_only_member))
             and (self._flushes.has_timeout or log.check_from_cache()),
             log=log,
             follows_itself=self.is_only_member,
         )
+
+    def flush_again(self) -> None:
+        """There are new batches or messages, which the present flush may not cover."""
+        if self._state == "idle":
+            raise InvariantViolation(f"group {self._group}: no flush is in progress")
+        self._needs_next_flush = True
 
     def _release(self) -> None:
         """The log needs no flush now."""
@@ -253,26 +294,70 @@ class Persister:
 
     # -- the journal ---------------------------------------------------------------------------
 
+    def wait_for_journal(self, now_s: float) -> None:
+        """The log is queued for the next journal write."""
+        if self._state != "idle":
+            raise self._unexpected("idle")
+        self._state = "queued"
+        self._slow_from_s = now_s + self._config.slow_disk_s
+
+    def journal_declined(self) -> None:
+        """The journal does not take the batches. The caller arranges a direct flush."""
+        if self._state != "queued":
+            raise self._unexpected("queued")
+        self._end_without_journal()
+
+    def journal_write_began(self) -> None:
+        """The journal has taken all new batches (``Deferral.begin``)."""
+        if self._state != "queued":
+            raise self._unexpected("queued")
+        self._begin_write("journaling")
+        self._needs_next_flush = self._is_checkpoint_due
+
+    def journal_write_succeeded(self) -> None:
+        if self._state != "journaling":
+            raise self._unexpected("journaling")
+        self._flush_succeeded(self._log.deferral.confirm())
+        if self._is_fenced:
+            self._leave_journal()
+
+    def journal_write_failed(self) -> None:
+        """Nothing became durable. The caller arranges another flush."""
+        if self._state != "journaling":
+            raise self._unexpected("journaling")
+        self._end_without_journal()
+
+    def _end_without_journal(self) -> None:
+        self._flush_failed()
+        self._needs_next_flush = False
+        if self._is_fenced:
+            self._leave_journal()
+
+    @property
+    def _awaits_journal(self) -> bool:
+        return self._state in ("queued", "journaling")
+
     async def checkpoint(self) -> None:
         """Flush the log as soon as possible, so that it does not need the journal any more. Waits
         for that flush if it can start now."""
-        self.is_checkpoint_due = True
+        self._is_checkpoint_due = True
         self._driver.disk_idle()
         if self._flush is not None:
             await asyncio.wait([self._flush])
 
     def fence(self) -> None:
-        """The replica is fenced, so it flushes nothing any more. If it is a member of a round, the
-        journal calls this again when that ends."""
+        """The replica is fenced, so it flushes nothing any more. If it awaits the journal, it
+        leaves that afterwards."""
+        self._is_fenced = True
         if self._sync_timer is not None:
             self._sync_timer.cancel()
-        if self._flush is not None or not self.is_flushing:
+        if not self._awaits_journal:
             self._leave_journal()
 
     def _leave_journal(self) -> None:
         """Let the journal keep the batches that the segments lack. Only once, because the group may
         have another replica later."""
-        journal, self.journal = self.journal, None
+        journal, self._journal = self._journal, None
         if journal is not None:
             journal.release(self._group, self._log.deferral.deferred())
 
@@ -325,33 +410,60 @@ class Persister:
         kinds = self._log.unflushed_kinds
         if Kind.RECORDS not in kinds:
             return Purpose.URGENT
-        is_before_commands = self.has_waiting_leader or len(kinds) > 1
+        is_before_commands = self._has_waiting_leader or len(kinds) > 1
         return Purpose.RECORDS_BEFORE_COMMANDS if is_before_commands else Purpose.RECORDS
 
+    def _unexpected(self, expected: _FlushState) -> InvariantViolation:
+        return InvariantViolation(
+            f"group {self._group}: its flush is {self._state}, not {expected}"
+        )
+
+    def _begin_write(self, state: _FlushState) -> None:
+        if self.is_saving:
+            raise InvariantViolation(
+                f"group {self._group}: a flush begins before its term is saved"
+            )
+        self._state = state
+        self._flush_messages, self.messages = self.messages, []
+
+    def _flush_succeeded(self, flushed: Flushed | None) -> None:
+        """Hand the messages that waited to the pipeline."""
+        self._state = "idle"
+        self._has_waiting_leader = False
+        self.full_in_a_row = 0
+        self._work.durable.append((self._replica, flushed, self._flush_messages))
+        self._flush_messages = []
+        if self._needs_next_flush and not self._is_fenced:
+            self._needs_next_flush = False
+            self._work.to_sync.add(self._replica)
+
+    def _flush_failed(self) -> None:
+        """The messages wait for the next flush, which writes the same batches."""
+        self._state = "idle"
+        self.messages[:0] = self._flush_messages
+        self._flush_messages = []
+
     def _flush_ended(self, outcome: Flushed | Exception) -> None:
+        if self._state != "direct":
+            raise self._unexpected("direct")
         was_on_executor = self._flush is not None
-        self._flush, self.is_flushing = None, False
-        messages, self._flush_messages = self._flush_messages, []
+        self._flush = None
         if isinstance(outcome, DiskFull):
-            # No message was sent that relies on these batches. The next flush writes them.
-            self.messages[:0] = messages
+            self._flush_failed()
             self._wait_for_space(outcome)
         elif isinstance(outcome, Exception):
+            self._flush_failed()
             self._driver.disk_failed(outcome)
         else:
-            self.has_waiting_leader = self.is_checkpoint_due = False
-            self.full_in_a_row = 0
-            if self.is_in_journal and self.journal is not None:
-                self.journal.release(self._group)
-                self.is_in_journal = False
+            self._is_checkpoint_due = False
+            if self._journal is not None:
+                self._journal.release(self._group)
             # The log may have been truncated after the flush had ended. Another batch with the same
             # index and term may have replaced the one that was written, and is not flushed yet.
             is_stale = was_on_executor and outcome.last_index > self._log.durable_index
-            if self._log.config.fsync == FSYNC_INTERVAL:
-                self._await_interval()
-            self._work.durable.append((self._replica, None if is_stale else outcome, messages))
-            if not self._work.is_running:
-                self._work.finish()
+            self._await_interval()
+            self._flush_succeeded(None if is_stale else outcome)
+            self._work.flush_ended()
 
     def _await_interval(self) -> None:
         """With ``fsync=interval``, set a timer for the sync of what was written."""
@@ -370,8 +482,8 @@ class Persister:
         Raises:
             DiskFull, LogFenced: the files are closed all the same.
         """
-        if self.journal is not None and self.is_flushing and self._flush is None:
-            await self.journal.leave(self._group)
+        if self._journal is not None and self._awaits_journal:
+            await self._journal.leave(self._group)
         under_way = [write for write in (self._saving, self._flush) if write is not None]
         if under_way:
             await asyncio.wait(under_way)

@@ -109,7 +109,7 @@ class Pipeline:
         self._receive_other = receive_other
         self._is_sync_late = False
         """The last round has left its flush to this one."""
-        work.run, work.finish = self._run, self._finish
+        work.connect(self._until_flush, self._after_flush)
         self._transport.on_frame(self._receive)
 
     def _receive(self, sender: NodeId, frame: Frame) -> None:
@@ -118,7 +118,7 @@ class Pipeline:
         Raises what ``receive_other`` raises, after the rest of the frame.
         """
         work, replicas, now = self._work, self._replicas, self._clock.monotonic_s()
-        answerable = []
+        answerable: list[Replica] = []
         failure: Exception | None = None
         for group, payload in frame:
             replica = replicas.get(group)
@@ -135,25 +135,11 @@ class Pipeline:
             except ProtocolError as error:
                 _log.warning("peer_message_refused", group=group, peer=sender, error=str(error))
                 continue
-            core = replica.core
-            commit_index = core.commit_index
             try:
-                if not core.quiesced:
-                    replica.receive(sender, message)
-                elif isinstance(message, AppendResponse) and core.count(sender, message, now):
-                    if core.commit_index > commit_index or core.outbox.events:
-                        answerable.append(replica)
-                    if core.leadership is not None and core.leadership.due:
-                        work.to_send[replica] = None
-                elif (
-                    isinstance(message, AppendRequest)
-                    and not replica.persister.messages  # only the driver limits their number
-                    and (response := core.extend(sender, message, now))
-                ):
-                    replica.persister.messages.append((sender, response))
-                    work.to_sync[replica] = None
-                    if core.commit_index > commit_index:
-                        work.to_apply[replica] = None
+                if replica.core.quiesced and isinstance(message, AppendRequest):
+                    self._receive_request(replica, sender, message, now)
+                elif replica.core.quiesced and isinstance(message, AppendResponse):
+                    self._receive_response(replica, sender, message, now, answerable)
                 else:
                     replica.receive(sender, message)
             except Exception as error:
@@ -161,58 +147,84 @@ class Pipeline:
         # Producers and readers wait for these commits, and no later input can add to them.
         if answerable:
             self._apply(answerable)
-        if not work.is_awake and (work.to_sync or work.to_send or work.to_apply):
+        if work.to_sync or work.to_send or work.to_apply:
             work.wake()
         if failure is not None:
             raise failure
 
-    def _run(self) -> None:
-        """Run a round."""
-        work = self._work
-        work.is_running = True
-        try:
-            if work.to_drive:
-                self._drive()
-            if work.to_send:
-                self._send()
-            has_sent_all = not work.frames or self._post()
-            if work.to_sync or self._journal.is_due:
-                # A flush in the event loop must not delay frames that leave in its next turn.
-                self._is_sync_late = not (has_sent_all or self._is_sync_late)
-                if not self._is_sync_late:
-                    self._sync()
-        finally:
-            work.is_running = work.is_awake = False
-        self._finish()
+    def _receive_request(
+        self, replica: Replica, sender: NodeId, request: AppendRequest, now: float
+    ) -> None:
+        core = replica.core
+        # A follower whose disk has fallen behind is left to its driver.
+        if replica.persister.messages or not core.is_routine_request(sender, request):
+            replica.receive(sender, request)
+            return
+        commit_index = core.commit_index
+        core.receive_request(sender, request, now)
+        acknowledgements = core.outbox.take_acknowledgements()
+        if not acknowledgements:
+            replica.driver.schedule_drain()
+            return
+        replica.persister.send_after_flush(acknowledgements)
+        self._work.to_sync.add(replica)
+        if core.commit_index > commit_index:
+            self._work.to_apply.add(replica)
 
-    def _finish(self) -> None:
-        """Run the stages that follow a flush."""
+    def _receive_response(
+        self,
+        replica: Replica,
+        sender: NodeId,
+        response: AppendResponse,
+        now: float,
+        answerable: list[Replica],
+    ) -> None:
+        """Adds ``replica`` to ``answerable`` if this commits batches or confirms reads."""
+        core = replica.core
+        if not core.is_routine_response(response):
+            replica.receive(sender, response)
+            return
+        commit_index = core.commit_index
+        core.receive_response(sender, response, now)
+        if core.commit_index > commit_index or core.outbox.events:
+            answerable.append(replica)
+        if core.leadership is not None and core.leadership.due:
+            self._work.to_send.add(replica)
+
+    def _until_flush(self) -> None:
         work = self._work
-        work.is_running = True
-        try:
-            if work.durable:
-                self._acknowledge()
-            if work.frames:
-                self._post()
-            if work.to_apply or work.committed:
-                to_apply, work.to_apply = work.to_apply, {}
-                self._apply(to_apply)
-        finally:
-            work.is_running = False
+        if work.to_drive:
+            self._drive()
+        if work.to_send:
+            self._send()
+        has_sent_all = not work.frames or self._post()
+        if work.to_sync or self._journal.is_due:
+            # A flush in the event loop must not delay frames that leave in its next turn.
+            self._is_sync_late = not (has_sent_all or self._is_sync_late)
+            if not self._is_sync_late:
+                self._sync()
+
+    def _after_flush(self) -> None:
+        work = self._work
+        if work.durable:
+            self._acknowledge()
+        if work.frames:
+            self._post()
+        if work.to_apply or work.committed:
+            self._apply(work.to_apply.take())
         if work.to_sync or work.to_send or work.to_drive or self._journal.is_due:
             work.wake()
 
     def _drive(self) -> None:
-        to_drive, self._work.to_drive = self._work.to_drive, {}
+        to_drive = self._work.to_drive.take()
         for replica in to_drive:
             replica.driver.drain()
-        if self._commit_timer.core is None:
-            self._commit_timer.start(to_drive)
+        self._commit_timer.start(to_drive)
 
     def _send(self) -> None:
         work = self._work
         frames = work.frames
-        to_send, work.to_send = work.to_send, {}
+        to_send = work.to_send.take()
         for replica in to_send:
             core = replica.core
             leadership = core.leadership
@@ -228,13 +240,11 @@ class Pipeline:
                 replica.fail(error)
             if leadership.cold_reads:
                 replica.driver.schedule_drain()
-        if self._commit_timer.core is None:
-            self._commit_timer.start(to_send)
+        self._commit_timer.start(to_send)
 
     def _post(self) -> bool:
         """Send the frames. Returns whether all have left."""
-        if self._notices.due:
-            self._notices.add_to_frames()
+        self._notices.add_to_frames()
         frames = self._work.frames
         has_sent_all = True
         while frames:
@@ -245,19 +255,17 @@ class Pipeline:
 
     def _sync(self) -> None:
         work, journal = self._work, self._journal
-        to_sync, work.to_sync = work.to_sync, {}
+        to_sync = work.to_sync.take()
         together: list[Replica] = []
         apart: list[Replica] = []
         for replica in to_sync:
             persister = replica.persister
-            if persister.is_flushing:
-                persister.needs_next_flush = True
-            elif persister.is_saving or persister.full or replica.core.outbox.hard_state_changed:
-                pass  # its driver asks again when the term is saved, or the disk may have space
-            elif replica.takes_part:
+            if replica.can_flush:
                 is_alone = replica.group == journal.lone_group and len(to_sync) == 1
-                is_apart = is_alone or persister.journal is None or persister.is_checkpoint_due
+                is_apart = is_alone or not persister.may_use_journal
                 (apart if is_apart else together).append(replica)
+            elif persister.is_flushing:
+                persister.flush_again()
         if together or journal.is_due:
             apart += journal.take(together)
         for replica in apart:
@@ -269,11 +277,11 @@ class Pipeline:
     def _acknowledge(self) -> None:
         work, now = self._work, self._clock.monotonic_s()
         frames = work.frames
-        durable, work.durable = work.durable, []
-        for replica, flushed, messages in durable:
+        while work.durable:
+            replica, flushed, messages = work.durable.popleft()
             if replica.failure is not None:
                 continue
-            core, persister = replica.core, replica.persister
+            core = replica.core
             try:
                 for peer, message in messages:
                     frames[peer].append((replica.group, encode(message)))
@@ -284,32 +292,22 @@ class Pipeline:
                 replica.fail(error)
                 continue
             if core.commit_index > commit_index or not core.quiesced:
-                work.to_apply[replica] = None
-            if persister.needs_next_flush:
-                persister.needs_next_flush = False
-                work.to_sync[replica] = None
+                work.to_apply.add(replica)
 
     def _apply(self, replicas: Iterable[Replica]) -> None:
         work = self._work
         for replica in replicas:
-            core = replica.core
             if not replica.takes_part:
                 continue
-            if core.outbox.events or not (core.quiesced or replica.persister.is_only_member):
-                replica.driver.drain()
-            elif core.commit_index > replica.applier.applied_index:
-                work.committed[replica] = None
-                if core.replicates_quiesced:
-                    work.to_notify[replica] = None
-                try:
-                    replica.applier.apply()
-                except Exception as error:
-                    replica.fail(error)
+            try:
+                if replica.is_steady:
+                    replica.apply_committed()
+                else:
+                    replica.driver.drain()
+            except Exception as error:
+                replica.fail(error)
         if work.to_notify:
-            to_notify, work.to_notify = work.to_notify, {}
-            self._notices.committed(to_notify)
+            self._notices.committed(work.to_notify.take())
         if work.committed:
-            committed, work.committed = work.committed, {}
-            self._publisher.committed(committed)
-            if self._commit_timer.core is not None:
-                self._commit_timer.check()
+            self._publisher.committed(work.committed.take())
+            self._commit_timer.check()

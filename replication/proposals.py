@@ -17,7 +17,7 @@ from operator import itemgetter
 from typing import Any
 
 from quorumlog.errors import NotLeader
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.types import Index
 
 _Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]
@@ -41,7 +41,7 @@ class Proposals:
         """Add the proposal ``batch``. The future may be ignored, even if it fails."""
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         header = batch.header
-        size_bytes = HEADER_SIZE + header.body_length
+        size_bytes = header.size_bytes
         self.waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
         return outcome

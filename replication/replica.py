@@ -107,7 +107,9 @@ class Replica:
         "_proposals",
         "_saver",
         "_send",
+        "_set_aside",
         "_space",
+        "_start_empty",
         "_timers",
         "_urgent_index",
         "_work",
@@ -123,8 +125,6 @@ class Replica:
         "persister",
         "preloader",
         "reads",
-        "set_aside",
-        "start_empty",
         "state_machine",
         "takes_part",
         "trimmer",
@@ -155,6 +155,8 @@ class Replica:
         work: "Worklists[Replica]",
         catch_up: Callable[["Replica"], CatchUp],
         on_damage: Callable[["Replica", Corrupt], None],
+        start_empty: Callable[[RaftGroupId, Index], None],
+        set_aside: Callable[["Replica"], None],
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``state_machine`` has the state of ``restored``, or none yet.
@@ -163,6 +165,9 @@ class Replica:
             pending_state: a state of a later batch. Nothing is applied before the log has passed
                 it.
             on_damage: called if this replica is fenced because its log is corrupt.
+            start_empty: replaces this replica by an empty one. Its group was recovered without it,
+                and has committed everything through the index.
+            set_aside: closes this fenced replica, and quarantines its files.
         """
         self.group = group
         self.core = core
@@ -176,11 +181,8 @@ class Replica:
         closed."""
         self.declines_leadership: Callable[[], bool] = lambda: False
         """Whether to refuse a transfer of the leadership. It can still win an election."""
-        self.start_empty: Callable[[Index], None] = lambda settled_index: None
-        """Replaces this replica by an empty one. Its group was recovered without it, and has
-        committed everything through the index."""
-        self.set_aside: Callable[[], None] = lambda: None
-        """Closes this fenced replica, and quarantines its files."""
+        self._start_empty = start_empty
+        self._set_aside = set_aside
         self._outdated_peer: NodeId | None = None
         self._config = config
         self._clock = clock
@@ -290,6 +292,19 @@ class Replica:
         return is_leader and self.applier.serving_term == core.term and self.takes_part
 
     @property
+    def is_steady(self) -> bool:
+        """Whether the pipeline may bypass the driver: the core needs no timer, and has no event."""
+        core = self.core
+        return (core.quiesced or self.persister.is_only_member) and not core.outbox.events
+
+    @property
+    def can_flush(self) -> bool:
+        """Whether a flush may begin now. If the term is not saved or the disk is full, the driver
+        asks for one again when that has changed."""
+        has_new_term = self.core.outbox.hard_state_changed
+        return self.takes_part and not has_new_term and self.persister.can_flush
+
+    @property
     def transferring(self) -> bool:
         """Whether this node leads and is transferring its leadership."""
         leadership = self.core.leadership
@@ -364,7 +379,7 @@ class Replica:
     def expect_command(self) -> None:
         """The leader has a command for this replica that follows batches which are not on disk
         yet."""
-        self.persister.has_waiting_leader = True
+        self.persister.expect_command()
 
     def propose(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":
         """Append ``draft`` to the group's log. The future returns the result of the state machine.
@@ -495,14 +510,14 @@ class Replica:
         has_history = self.log.last_index > 0 or may_vote
         admission = admission_of(message, core.term, has_history=has_history)
         if admission is Admission.START_EMPTY:
-            self.start_empty(first_index_in(message.term))
+            self._start_empty(self.group, first_index_in(message.term))
         return admission is Admission.ACCEPT
 
     def _is_of_another_history(self, sender: NodeId, request: AppendRequest) -> bool:
         """See :mod:`~quorumlog.replication.catch_up.outdated`. Fences an outdated replica."""
         if is_outdated(self.core, self.log, request):
             self._fence(OutdatedReplica(sender))
-            self.set_aside()
+            self._set_aside(self)
             return True
         if not is_from_outdated(self.core, self.log, sender, request):
             return False
@@ -594,8 +609,7 @@ class Replica:
 
     def _check_accepts(self, uses_reserve: bool, size_bytes: int | None = None) -> None:
         """Without ``size_bytes``, the limit of pending bytes does not apply."""
-        if not self.takes_part:
-            self._check_usable()
+        self._check_usable()
         if self._config.is_read_only:
             raise Overloaded("the logs are open for reading only")
         if not uses_reserve:
@@ -610,9 +624,9 @@ class Replica:
                     "the disk is nearly full: no records are accepted until retention deletes old "
                     "ones, or space is freed"
                 )
-        if self.core.leadership is None or self.applier.serving_term != self.core.term:
+        if not self.serving:
             raise NotLeader()
-        if size_bytes is not None and self._proposals.pending_bytes:
+        if size_bytes is not None:
             self._check_pending(size_bytes)
 
     def _check_pending(self, size_bytes: int) -> None:
@@ -642,15 +656,15 @@ class Replica:
             self._timers.watch(self)
         outcome = self._proposals.add(batch)
         self.state_machine.appended(batch.header)
-        if core.outbox.events or not (core.quiesced or self.persister.is_only_member):
-            work.to_drive[self] = None
+        if self.is_steady:
+            work.to_send.add(self)
+            work.to_sync.add(self)
         else:
-            work.to_send[self] = work.to_sync[self] = None
-        if not work.is_awake:
-            work.wake()
+            work.to_drive.add(self)
+        work.wake()
         return outcome
 
-    # -- called by the driver ------------------------------------------------------------------
+    # -- called by the driver and the pipeline -------------------------------------------------
 
     def handle(self, event: Event) -> None:
         """Handle an event of the core."""
@@ -661,7 +675,7 @@ class Replica:
         if isinstance(event, SteppedDown):
             # Batches that were committed at the same moment have a known outcome.
             self.applier.apply()
-            self._work.committed[self] = None
+            self._work.committed.add(self)
             self._work.wake()
             self._proposals.fail(
                 OutcomeUnknown("the leader was deposed before the batch was committed")
@@ -677,15 +691,22 @@ class Replica:
     def outputs_handled(self) -> None:
         """The driver has sent and saved everything. Committed batches may be applied."""
         core = self.core
-        if core.commit_index > self.applier.applied_index:
-            self._work.committed[self] = None
-            if core.replicates_quiesced:
-                self._work.to_notify[self] = None
+        if core.commit_index > self.applied_index:
             self._work.wake()
-        if core.commit_index > self.applier.applied_index or self.pending_state is not None:
+            self.apply_committed()
+        elif self.pending_state is not None:
             self.applier.apply()
         if not core.quiesced or core.leadership is not None:
             self._catch_up.poll()  # a quiesced follower neither recovers nor sends anything
+
+    def apply_committed(self) -> None:
+        """Apply the newly committed batches, and have the pipeline announce them. Raises as
+        :meth:`Applier.apply`."""
+        if self.core.commit_index > self.applier.applied_index:
+            self._work.committed.add(self)
+            if self.core.replicates_quiesced:
+                self._work.to_notify.add(self)
+            self.applier.apply()
 
     # -- failures ------------------------------------------------------------------------------
 

@@ -11,13 +11,13 @@ from another replica and is ahead of the log, and takes effect when the log has 
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.format.batch import Batch, BatchHeader
+from quorumlog.errors import InvariantViolation, ProtocolError, StorageError
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind, size_of
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.segment import placeholder_header
@@ -43,15 +43,11 @@ _log = get_logger(__name__)
 
 class StateSaver:
     """The part of a replica that saves its applied state on the executor, one snapshot at a time.
-    It is called in the event loop. The applier updates its attributes with each batch.
+    It is called in the event loop.
 
     Attributes:
         last: the last batch in the state, or a placeholder for it after a restore. None: there is
             no state yet.
-        unsaved_bytes: what was applied since the last save, with ``batch_bytes`` more for each
-            batch.
-        due_bytes: from this many on, :meth:`save_soon` has to be called. It is at least the size of
-            the newest saved state, so that the saved states at most double the bytes written.
     """
 
     def __init__(
@@ -83,10 +79,13 @@ class StateSaver:
         self._reserve = reserve
         self._state_machine = state_machine
         self._interval_bytes = interval_bytes
-        self.batch_bytes = batch_bytes
+        self._batch_bytes = batch_bytes
         self.last: BatchHeader | None = None
-        self.unsaved_bytes = offset_bytes
-        self.due_bytes = interval_bytes
+        self._unsaved_bytes = offset_bytes
+        """What was applied since the last save, with ``batch_bytes`` more for each batch."""
+        self._due_bytes = interval_bytes
+        """From this many on, a save is due. It is at least the size of the newest saved state, so
+        that the saved states at most double the bytes written."""
         self._durable_index = durable_index
         self._configuration = b""
         """The encoded members of the group as of the last applied batch."""
@@ -102,7 +101,7 @@ class StateSaver:
     def restored(self, snapshot: StateSnapshot) -> None:
         """The state machine now has the state of ``snapshot``, which is already saved."""
         self._configuration = snapshot.configuration
-        self.due_bytes = max(self._interval_bytes, len(snapshot.state))
+        self._due_bytes = max(self._interval_bytes, len(snapshot.state))
         self.last = self._taken = placeholder_header(
             snapshot.index, snapshot.next_offset, snapshot.term, snapshot.timestamp_ms
         )
@@ -148,6 +147,25 @@ class StateSaver:
         None."""
         index = self._configuration_index
         return index if index > self._saved_index else None
+
+    def applied(self, header: BatchHeader) -> bool:
+        """The state now ends with the batch of ``header``. Returns whether a save is due."""
+        # A GAP may begin within a restored state.
+        if (
+            self.last is not None
+            and header.index <= self.last.index
+            and header.kind is not Kind.GAP
+        ):
+            raise InvariantViolation(
+                f"group {self._group}: batch {header.index} was applied after {self.last.index}"
+            )
+        self.last = header
+        self._unsaved_bytes += header.size_bytes + self._batch_bytes
+        return self._unsaved_bytes >= self._due_bytes
+
+    def count_run(self, batches: Sequence[Batch]) -> None:
+        """``batches`` were applied together. :meth:`applied` follows for the batch after them."""
+        self._unsaved_bytes += size_of(batches) + len(batches) * self._batch_bytes
 
     def configured(self, batch: Batch) -> None:
         """The CONFIG ``batch`` was applied."""
@@ -200,7 +218,7 @@ class StateSaver:
 
     def _save(self, header: BatchHeader) -> Coroutine[Any, Any, None]:
         """Save the state as it is at this call. ``header`` belongs to the last applied batch."""
-        self._taken, self.unsaved_bytes = header, 0
+        self._taken, self._unsaved_bytes = header, 0
         return self._write(self._take(header), _parts_of(self._state_machine))
 
     def _take(self, header: BatchHeader) -> StateSnapshot:
@@ -222,7 +240,7 @@ class StateSaver:
 
     async def _write(self, snapshot: StateSnapshot, parts: Iterator[bytes]) -> None:
         snapshot = await _complete(snapshot, parts)
-        self.due_bytes = max(self._interval_bytes, len(snapshot.state))
+        self._due_bytes = max(self._interval_bytes, len(snapshot.state))
         durable_index = self._durable_index()
         save = partial(save_snapshot, self._disk, self._directory, snapshot, durable_index)
         try:

@@ -27,7 +27,7 @@ class Watermark:
 
     def __init__(self, value: Offset) -> None:
         self.value = value
-        self.waiting: dict[int, _Waiters] = {}
+        self._waiting: dict[int, _Waiters] = {}
         """By their deadline in milliseconds. A commit wakes all consumers of a partition, and they
         wait again together. A timer for each would be the largest part of their cost."""
         self._closed: Exception | None = None
@@ -35,19 +35,19 @@ class Watermark:
     def advance(self, value: Offset) -> None:
         if value > self.value:
             self.value = value
-            if self.waiting:
-                self.wake()
+            if self._waiting:
+                self._wake()
 
     def interrupt(self) -> None:
         """End the present calls of :meth:`wait_above` as if their time were over."""
-        for deadline_ms in list(self.waiting):
+        for deadline_ms in list(self._waiting):
             self._time_out(deadline_ms)
 
     def close(self, error: Exception) -> None:
         """Raise ``error`` in all present and future calls of :meth:`wait_above` that have to
         wait."""
         self._closed = error
-        self.wake()
+        self._wake()
 
     async def wait_above(self, offset: int, timeout_s: float) -> bool:
         """Wait until ``value > offset``. Returns False after ``timeout_s`` or an interrupt."""
@@ -59,25 +59,25 @@ class Watermark:
                 raise self._closed
             if not has_time:
                 return False
-            waiters = self.waiting.get(deadline_ms)
+            waiters = self._waiting.get(deadline_ms)
             if waiters is None:
                 timer = loop.call_at(deadline_ms / 1000, self._time_out, deadline_ms)
-                waiters = self.waiting[deadline_ms] = _Waiters(timer)
+                waiters = self._waiting[deadline_ms] = _Waiters(timer)
             changed = loop.create_future()
             waiters.futures[changed] = None
             try:
                 has_time = await changed
             finally:
                 del waiters.futures[changed]
-                if not waiters.futures and self.waiting.get(deadline_ms) is waiters:
+                if not waiters.futures and self._waiting.get(deadline_ms) is waiters:
                     self._time_out(deadline_ms)
         return True
 
     def _time_out(self, deadline_ms: int) -> None:
-        self.waiting.pop(deadline_ms).wake(is_early=False)
+        self._waiting.pop(deadline_ms).wake(is_early=False)
 
-    def wake(self) -> None:
+    def _wake(self) -> None:
         """Let the waiting tasks look at ``value`` again."""
-        waiting, self.waiting = self.waiting, {}
+        waiting, self._waiting = self._waiting, {}
         for waiters in waiting.values():
             waiters.wake(is_early=True)

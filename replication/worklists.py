@@ -5,7 +5,7 @@ asks all replicas whether they have work. ``pipeline.py`` has the stages.
 """
 
 import asyncio
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
@@ -20,9 +20,21 @@ Outgoing = tuple[NodeId, Message]
 """A message with the node that is to receive it."""
 
 
+class Worklist(dict[Group, None]):
+    """A set of groups that keeps their order, so that the simulator can repeat a run."""
+
+    add = dict.setdefault
+
+    def take(self) -> list[Group]:
+        """Remove and return all groups."""
+        groups = list(self)
+        self.clear()
+        return groups
+
+
 class Worklists(Generic[Group]):
-    """The work that waits for the pipeline of one node. Used in its event loop. The dictionaries
-    are sets that keep their order, so that the simulator can repeat a run.
+    """The work that waits for the pipeline of one node, and when its stages run. Used in its event
+    loop. Code outside the stages that adds to a list calls :meth:`wake`.
 
     Attributes:
         to_drive: their cores may have any kind of output.
@@ -33,30 +45,53 @@ class Worklists(Generic[Group]):
         committed: they have applied further batches, which the commit file has to tell.
         to_notify: the quiesced leaders among them, whose followers have to learn it too.
         frames: the encoded messages for each node.
-        is_awake: a round is running, or will in the next turn. Otherwise code that adds to a list
-            calls :meth:`wake`.
-        is_running: a stage is running, and the later ones will follow. Otherwise code that adds to
-            ``durable`` calls ``finish``.
     """
 
     def __init__(self) -> None:
-        self.run: Callable[[], None] = lambda: None
-        """Runs all stages. The pipeline sets this and ``finish``."""
-        self.finish: Callable[[], None] = lambda: None
-        """Runs the stages that follow a flush, at once."""
-        self.to_drive: dict[Group, None] = {}
-        self.to_send: dict[Group, None] = {}
-        self.to_sync: dict[Group, None] = {}
-        self.durable: list[tuple[Group, Flushed | None, Sequence[Outgoing]]] = []
-        self.to_apply: dict[Group, None] = {}
-        self.committed: dict[Group, None] = {}
-        self.to_notify: dict[Group, None] = {}
+        self.to_drive: Worklist[Group] = Worklist()
+        self.to_send: Worklist[Group] = Worklist()
+        self.to_sync: Worklist[Group] = Worklist()
+        self.durable: deque[tuple[Group, Flushed | None, Sequence[Outgoing]]] = deque()
+        self.to_apply: Worklist[Group] = Worklist()
+        self.committed: Worklist[Group] = Worklist()
+        self.to_notify: Worklist[Group] = Worklist()
         self.frames: defaultdict[NodeId, list[tuple[RaftGroupId, Buffer]]] = defaultdict(list)
-        self.is_awake = self.is_running = False
+        self._until_flush: Callable[[], None] = lambda: None
+        self._after_flush: Callable[[], None] = lambda: None
+        self._is_awake = False
+        """A pass is scheduled, or has not come to the stages after the flush yet."""
+        self._is_running = False
+        """A stage is running, and the later ones will follow."""
+
+    def connect(self, until_flush: Callable[[], None], after_flush: Callable[[], None]) -> None:
+        """These two functions run the stages."""
+        self._until_flush = until_flush
+        self._after_flush = after_flush
 
     def wake(self) -> None:
         """Run the pipeline in the next turn of the event loop, so that all inputs of this turn
-        share a round."""
-        if not self.is_awake:
-            self.is_awake = True
-            asyncio.get_running_loop().call_soon(self.run)
+        share a pass."""
+        if not self._is_awake:
+            self._is_awake = True
+            asyncio.get_running_loop().call_soon(self._run_pass)
+
+    def flush_ended(self) -> None:
+        """Continue after a flush, unless a pass has waited for it and does so itself."""
+        if not self._is_running:
+            self.finish()
+
+    def finish(self) -> None:
+        """Run the stages that follow a flush, at once."""
+        self._is_running = True
+        try:
+            self._after_flush()
+        finally:
+            self._is_running = False
+
+    def _run_pass(self) -> None:
+        self._is_running = True
+        try:
+            self._until_flush()
+        finally:
+            self._is_running = self._is_awake = False
+        self.finish()

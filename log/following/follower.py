@@ -32,7 +32,6 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.memory.tail import Tail
-from quorumlog.log.memory.terms import KnownTerms
 from quorumlog.log.opening.completeness import (
     check_compacted,
     check_no_lone_index,
@@ -353,13 +352,7 @@ class FollowedLog:
             before_start = Index(layout.segments[0].first_index - 1)
             floor = min(max(self._state.commit_floor, mark.commit_floor, before_start), floor)
         self._state.commit_floor = floor
-        layout.next_index = last.next_index
-        layout.end_offset = last.next_offset
-        layout.last_term = last.term
-        layout.last_timestamp_ms = last.timestamp_ms
-        layout.written_index = mark.index
-        layout.tail = tail
-        layout.terms = KnownTerms()  # the owner may have truncated the log
+        layout.follow(last, mark.index, tail)
 
     def _relist(self, *, is_changed: bool = False, is_cut: bool = False) -> None:
         """List the directory. The caller holds the mutex.

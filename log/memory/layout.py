@@ -79,10 +79,7 @@ class Layout:
         self._max_tail_bytes = config.tail_cache_bytes + config.tail_cache_bytes // 8
         """Eviction waits for some excess, because it copies the remaining references."""
         self.segments = segments
-        self.next_index = last.next_index
-        self.end_offset = last.next_offset
-        self.last_term = last.term
-        self.last_timestamp_ms = last.timestamp_ms
+        self._end_with(last)
         self.tail = Tail(self.next_index)
         self.terms = KnownTerms()
         self.terms.add(last.term, last.last_index, last.last_index)
@@ -100,6 +97,12 @@ class Layout:
         self._before_remake: Segment | None = None
         """The segment on disk while a RemakeWork is pending."""
 
+    def _end_with(self, last: BatchHeader) -> None:
+        self.next_index, self.last_index = last.next_index, last.last_index
+        self.end_offset = last.next_offset
+        self.last_term = last.term
+        self.last_timestamp_ms = last.timestamp_ms
+
     @property
     def durable_index(self) -> Index:
         """The last batch that is in the files or in a journal."""
@@ -112,7 +115,7 @@ class Layout:
 
     def volatile_kinds(self) -> set[Kind]:
         """The kinds of these batches. Reads each of them."""
-        batches = self.tail.slice(self.durable_index + 1, self.next_index - 1, self.volatile_bytes)
+        batches = self.tail.slice(self.durable_index + 1, self.last_index, self.volatile_bytes)
         return {batch.header.kind for batch in batches}
 
     def last_kept(self) -> BatchHeader | None:
@@ -178,6 +181,7 @@ class Layout:
                 tail.bounds.append(bound)
                 # Ignored, because `Index()` and `Offset()` are calls.
                 self.next_index += header.index_count  # type: ignore[assignment]
+                self.last_index += header.index_count  # type: ignore[assignment]
                 self.end_offset += header.record_count  # type: ignore[assignment]
                 self.last_term, self.last_timestamp_ms = header.term, header.timestamp_ms
         except BaseException:
@@ -216,6 +220,13 @@ class Layout:
             self._old_at = clock.monotonic_s() + left_ms / 1000, now_ms + left_ms
         return segment.end + size_bytes
 
+    def follow(self, last: BatchHeader, written_index: Index, tail: Tail) -> None:
+        """Another process owns the log, which now ends with ``last``."""
+        self._end_with(last)
+        self.written_index = written_index
+        self.tail = tail
+        self.terms = KnownTerms()  # the owner may have truncated the log
+
     def truncate(self, before: BatchHeader, byte_position: int, index: SparseIndex) -> None:
         """Remove all batches after ``before``.
 
@@ -251,10 +262,7 @@ class Layout:
             self.pending.append(TruncateWork(segment, byte_position, before, removed))
         self.tail.cut(from_index)
         self.terms.keep(range(from_index))
-        self.next_index = from_index
-        self.end_offset = before.next_offset
-        self.last_term = before.term
-        self.last_timestamp_ms = before.timestamp_ms
+        self._end_with(before)
         self.written_index = Index(min(self.written_index, from_index - 1))
         self.journaled_index = Index(min(self.journaled_index, from_index - 1))
         self._expired_index = min(self._expired_index, from_index - 1)
@@ -312,6 +320,17 @@ class Layout:
         if self.pending:
             self._find_only_append()
 
+    def journaled(self, index: Index) -> None:
+        """All batches through ``index`` are durable, the unwritten ones in a journal."""
+        if not self.journaled_index <= index < self.next_index:
+            raise InvariantViolation(
+                f"{self._directory}: batch {index} cannot be journaled: the journal has "
+                f"{self.journaled_index}, and the log ends before {self.next_index}"
+            )
+        self.journaled_index = index
+        if self.only_append is not None:
+            self.only_append.is_deferred = True
+
     def expire_before(self, index: int) -> None:
         """Keep the batches before ``index`` in memory only until they are written."""
         self._expired_index = min(index, self.next_index) - 1
@@ -326,7 +345,7 @@ class Layout:
         """The last index in segment ``number``."""
         if number + 1 < len(self.segments):
             return self.segments[number + 1].first_index - 1
-        return self.next_index - 1
+        return self.last_index
 
     def _out_of_order(self, header: BatchHeader) -> InvariantViolation:
         """The error for a batch that leaves a gap, or goes back in term or time."""
@@ -354,6 +373,7 @@ class Layout:
             segment.first_term = segment.first_timestamp_ms = None
         self.tail.cut(next_index)
         self.next_index = next_index
+        self.last_index = Index(next_index - 1)
         self.end_offset = end_offset
         self.last_term = last_term
         self.last_timestamp_ms = last_timestamp_ms

@@ -13,7 +13,7 @@ from quorumlog.types import Index, Offset
 @dataclass(slots=True)
 class Limits:
     """Everything through ``commit_floor`` is committed, and everything before ``start_offset`` is
-    deleted, according to the owner of the log. A flush overwrites the limits of the one before."""
+    deleted, according to the owner of the log."""
 
     commit_floor: Index
     start_offset: Offset

@@ -2,7 +2,7 @@
 
 from threading import Lock
 
-from quorumlog.errors import Closed, IncompleteLog, LogFenced
+from quorumlog.errors import Closed, IncompleteLog, InvariantViolation, LogFenced
 from quorumlog.log.config import LogConfig
 from quorumlog.log.memory.layout import Layout
 from quorumlog.ports import Clock
@@ -42,6 +42,29 @@ class LogState:
             raise self.fence_error()
         if self.is_closed:
             raise Closed(f"{self.directory}: the log is closed")
+
+    def advance_commit_floor(self, index: int) -> None:
+        """See :meth:`quorumlog.log.log.Log.advance_commit_floor`."""
+        if index >= self.layout.next_index:
+            raise InvariantViolation(
+                f"{self.directory}: batch {index} cannot be committed: the last batch is "
+                f"{self.layout.last_index}"
+            )
+        if index > self.commit_floor:
+            self.commit_floor = Index(index)
+
+    def advance_start(self, offset: int) -> None:
+        """The records before ``offset`` are deleted."""
+        with self.lock:
+            self.start_offset = Offset(max(offset, self.start_offset))
+
+    def mark_closed(self) -> None:
+        """The caller holds the lock."""
+        self.is_closed = True
+
+    def fence_for_loss(self, loss: IncompleteLog) -> LogFenced:
+        self.loss = loss
+        return self.fence(loss.damage)
 
     def fence(self, why: str) -> LogFenced:
         """Refuse all further work. Return the error to raise."""

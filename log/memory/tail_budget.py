@@ -41,31 +41,33 @@ class _Generation:
 class TailBudget:
     """The shared limit of several logs.
 
-    ``Log.append`` counts its batches in the generation ``newest``, and calls :meth:`advance` when
-    that has reached ``generation_bytes``.
-
     The event loop appends to the open logs, while threads replay the journal into those that they
     are opening. A race between them can only leave an append uncounted, so most need no lock.
     """
 
     def __init__(self, limit_bytes: int = NODE_BYTES) -> None:
         self._limit_bytes = limit_bytes
-        self.generation_bytes = limit_bytes // _GENERATIONS
-        self.newest = _Generation()
+        self._generation_bytes = limit_bytes // _GENERATIONS
+        self._newest = _Generation()
         self._older: deque[_Generation] = deque()
         """The complete generations, oldest first."""
         self._lock = Lock()
         """Guards ``_older``. No thread waits for it: a later append does the work instead."""
 
-    def advance(self) -> None:
-        """Begin the next generation, and let the oldest batches of all logs expire.
+    def appended(self, log: LogState, batch_count: int, size_bytes: int) -> None:
+        """Count the newest batches of ``log``. The caller must not hold the lock of any log."""
+        newest = self._newest
+        newest.next_indexes[log] = log.layout.next_index
+        newest.cost_bytes += size_bytes + batch_count * BATCH_COST_BYTES
+        if newest.cost_bytes >= self._generation_bytes:
+            self._advance()
 
-        The caller must not hold the lock of any log.
-        """
+    def _advance(self) -> None:
+        """Begin the next generation, and let the oldest batches of all logs expire."""
         if self._lock.acquire(blocking=False):
             try:
-                self._older.append(self.newest)
-                self.newest = _Generation()
+                self._older.append(self._newest)
+                self._newest = _Generation()
                 self._make_room()
             finally:
                 self._lock.release()
@@ -73,10 +75,10 @@ class TailBudget:
     def _make_room(self) -> None:
         """Let generations expire until the next one fits."""
         cost_bytes = sum(generation.cost_bytes for generation in self._older)
-        while cost_bytes + self.generation_bytes > self._limit_bytes:
+        while cost_bytes + self._generation_bytes > self._limit_bytes:
             oldest = self._older.popleft()
             cost_bytes -= oldest.cost_bytes
-            # A copy, because a thread that was interrupted in `Log.append` may still add its log.
+            # A copy, because a thread that was interrupted in `appended` may still add its log.
             for log, next_index in oldest.next_indexes.copy().items():
                 with log.lock:
                     log.layout.expire_before(next_index)

@@ -44,7 +44,7 @@ class ReadableLog(LogView):
     @property
     def last_index(self) -> Index:
         """Index of the last batch; ``start_index - 1`` when there is none."""
-        return Index(self._layout.next_index - 1)
+        return self._layout.last_index
 
     @property
     def memory_index(self) -> Index:

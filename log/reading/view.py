@@ -82,7 +82,7 @@ class LogView:
         while True:
             with self._state.lock:
                 layout = self._layout
-                if index == layout.next_index - 1:
+                if index == layout.last_index:
                     return layout.last_term
                 self._check_index(index, self._start_index - 1)
                 if index >= layout.tail.first_index:
@@ -157,16 +157,15 @@ class LogView:
         """
         state, layout = self._state, self._layout
         with state.lock:
-            if state.is_closed or state.fence_reason is not None:
-                state.check_usable()
+            state.check_usable()
             if first_index >= layout.next_index:
                 return []
             if first_index < layout.segments[0].first_index:
                 raise IndexOutOfRange(first_index, self._start_index, layout.next_index)
             if first_index >= layout.tail.first_index:
-                if first_index == layout.next_index - 1:
+                if first_index == layout.last_index:
                     return layout.tail.batches[-1:]  # as for every reader that keeps up
-                return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
+                return layout.tail.slice(first_index, layout.last_index, max_bytes)
         opened, where = self._lookup.at_index(first_index)
         with opened:
             batches, _ = read_batches(opened, where, max_bytes)
@@ -176,13 +175,12 @@ class LogView:
         """As ``slice`` for a batch that the log has, but empty if that is only on disk."""
         state, layout = self._state, self._layout
         with state.lock:
-            if state.is_closed or state.fence_reason is not None:
-                state.check_usable()
+            state.check_usable()
             if first_index < layout.tail.first_index:
                 return []
-            if first_index == layout.next_index - 1:
+            if first_index == layout.last_index:
                 return layout.tail.batches[-1:]
-            return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
+            return layout.tail.slice(first_index, layout.last_index, max_bytes)
 
     def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]:
         """As ``slice``, up to the commit floor. The owner may truncate the log meanwhile."""
@@ -227,8 +225,7 @@ class LogView:
         """
         state, layout = self._state, self._layout
         with state.lock:
-            if state.is_closed or state.fence_reason is not None:
-                state.check_usable()
+            state.check_usable()
             if end_offset > layout.end_offset:
                 end_offset = layout.end_offset
             if not state.start_offset <= offset <= end_offset:
@@ -242,7 +239,7 @@ class LogView:
                 return _fetched(newest, end_offset, max_records)
             index = tail.find_offset(offset)
             if index is not None:
-                batches = tail.slice(index, layout.next_index - 1, max_bytes)
+                batches = tail.slice(index, layout.last_index, max_bytes)
                 return _fetched(batches, end_offset, max_records)
         opened, where = self._lookup.at_offset(offset, is_near_enough=True)
         with opened:
@@ -265,7 +262,7 @@ class LogView:
             index = layout.tail.find_offset(fetched.next_offset)
             if index is None or index <= layout.written_index:
                 return fetched
-            batches = layout.tail.slice(index, layout.next_index - 1, room_bytes)
+            batches = layout.tail.slice(index, layout.last_index, room_bytes)
         if batches[0].size_bytes > room_bytes:
             return fetched
         rest = _fetched(batches, end_offset, None)
@@ -328,7 +325,7 @@ class LogView:
             Corrupt: the stored data is damaged.
         """
         index = Index(first_index)
-        last_index = self._layout.next_index - 1
+        last_index = self._layout.last_index
         while index <= last_index:
             batches = self._from_tail(index, last_index, STREAM_BYTES)
             if batches:
@@ -351,7 +348,7 @@ class LogView:
         compacted in the meantime. If the next one is then gone, this raises IndexOutOfRange.
         """
         index = Index(first_index)
-        last_index = self._layout.next_index - 1
+        last_index = self._layout.last_index
         max_bytes = min(first_bytes, STREAM_BYTES)
         while index <= last_index:
             batches = self._from_tail(index, last_index, max_bytes)
@@ -375,7 +372,7 @@ class LogView:
         """As ``stream``, with the results of ``fetch``, each with the index of the next batch. The
         caller stops at the result that reaches ``end_offset``."""
         index = Index(first_index)
-        last_index = self._layout.next_index - 1
+        last_index = self._layout.last_index
         max_bytes = min(first_bytes, STREAM_BYTES)
         while index <= last_index:
             if batches := self._from_tail(index, last_index, max_bytes):

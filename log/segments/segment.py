@@ -100,6 +100,14 @@ class Segment:
         # Set last, because it tells threads without the lock that the rest is loaded.
         self._header = header
 
+    def seal(self) -> None:
+        """A later segment is on disk. The index is loaded from its file from now on."""
+        self.index, self.is_sealed = None, True
+
+    def mark_stored(self, mark: Mark) -> None:
+        """Its file, which is complete, has ``mark`` now."""
+        self.mark = mark
+
     @property
     def is_loaded(self) -> bool:
         return self._header is not None

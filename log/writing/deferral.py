@@ -8,7 +8,7 @@ The owner of the log calls :meth:`Deferral.begin`, stores the returned batches i
 then calls :meth:`Deferral.confirm`. No flush of the log may run from the first call to the second.
 """
 
-from quorumlog.log.format.batch import HEADER_SIZE, Batch
+from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.segments.segment import DATA_START, PREALLOCATION_STEP_BYTES
 from quorumlog.log.writing.flusher import Flushed, Flusher
@@ -52,7 +52,7 @@ class Deferral:
         work = layout.only_append
         if work is None:
             return []
-        last_index = layout.next_index - 1
+        last_index = layout.last_index
         end = work.segment.end
         is_possible = (
             layout.journaled_index < last_index
@@ -71,12 +71,10 @@ class Deferral:
         if not is_possible:
             return []
         batches = work.batches[max(layout.journaled_index - layout.written_index, 0) :]
-        size_bytes = 0
-        for batch in batches:
-            size_bytes += HEADER_SIZE + len(batch.body)
+        size_bytes = size_of(batches)
         if size_bytes > max_new_bytes:
             return []
-        self._reach = Flushed(Index(last_index), layout.last_term)
+        self._reach = Flushed(last_index, layout.last_term)
         self.size_bytes = size_bytes
         is_near_end = end + PREALLOCATION_STEP_BYTES // 2 > writer.allocated_bytes
         self.needs_space = is_near_end and writer.has_little_space(end)
@@ -85,10 +83,7 @@ class Deferral:
     def confirm(self) -> Flushed:
         """The batches of :meth:`begin` are on stable storage. Returns the last one that is still in
         the log."""
-        layout = self._layout
-        layout.journaled_index = self._reach.last_index
-        if layout.only_append is not None:
-            layout.only_append.is_deferred = True
+        self._layout.journaled(self._reach.last_index)
         return self._reach
 
     def truncated(self, last_index: Index, last_term: Term) -> None:

@@ -74,19 +74,16 @@ class Flusher:
     def flush(self, *, sync: bool = False) -> Flushed:
         """See :meth:`quorumlog.log.log.Log.flush`. With ``sync``, fdatasync is called in any
         case."""
-        state, layout, limits = self._state, self._state.layout, self._limits
+        state = self._state
         with self._lock:
             with state.lock:
-                if state.is_closed or state.fence_reason is not None:
-                    state.check_usable()
-                self._reach = Flushed(Index(layout.next_index - 1), layout.last_term)
-                limits.commit_floor, limits.start_offset = state.commit_floor, state.start_offset
-                layout.take_work()
+                state.check_usable()
+                self._take_work()
             if state.clock.monotonic_s() >= self.presence.due_s:
                 self._guarded(Presence.check, self.presence)
             self._guarded(self._perform, sync or self._syncs_always)
             with state.lock:
-                layout.written(self._reach.last_index)
+                state.layout.written(self._reach.last_index)
                 return self._reach
 
     def check_open_segment(self) -> None:
@@ -110,7 +107,7 @@ class Flusher:
             with self._state.lock:
                 if self._state.is_closed:
                     return
-                self._state.is_closed = True
+                self._state.mark_closed()
             try:
                 self._writer.abandon()
             finally:
@@ -122,9 +119,8 @@ class Flusher:
             with self._state.lock:
                 if self._state.is_closed:
                     return
-                self._state.is_closed = True
-                self._limits = Limits(self._state.commit_floor, self._state.start_offset)
-                self._state.layout.take_work()
+                self._state.mark_closed()
+                self._take_work()
             try:
                 if self._state.fence_reason is not None:
                     self._writer.abandon()
@@ -165,6 +161,13 @@ class Flusher:
                 # The flush that needs the space tries again, and reports the error.
                 with IgnoredOSErrors():
                     self._writer.extend(end)
+
+    def _take_work(self) -> None:
+        """Take all pending work, to perform it now. The caller holds the lock of the state."""
+        state, layout = self._state, self._state.layout
+        self._reach = Flushed(layout.last_index, layout.last_term)
+        self._limits = Limits(state.commit_floor, state.start_offset)
+        layout.take_work()
 
     def _finish(self, limits: Limits) -> None:
         try:
@@ -265,8 +268,7 @@ class Flusher:
         except SyncFailed as error:
             raise self._state.fence(f"an fdatasync failed: {error}") from error
         except IncompleteLog as error:
-            self._state.loss = error
-            raise self._state.fence(error.damage) from error
+            raise self._state.fence_for_loss(error) from error
         except QuorumlogError as error:
             self._state.fence(f"a flush was interrupted: {error!r}")
             raise
@@ -293,5 +295,4 @@ class Flusher:
             sealed = work.sealed
             if sealed.index is work.index and sealed is not self._state.layout.segments[-1]:
                 self._state.layout.keep_terms(sealed, work.index)
-                sealed.index = None
-                sealed.is_sealed = True
+                sealed.seal()

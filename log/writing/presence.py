@@ -33,7 +33,6 @@ class Presence:
     Attributes:
         due_s: the monotonic time from which a write has to call :meth:`check` first.
         put_back_count: how often the segment was put back.
-        check_sealed: called by a check, at most once in ``SEALED_INTERVAL_S``.
     """
 
     def __init__(
@@ -41,7 +40,7 @@ class Presence:
     ) -> None:
         self.due_s = state.clock.monotonic_s() + CHECK_INTERVAL_S
         self.put_back_count = 0
-        self.check_sealed: Callable[[], None] = lambda: None
+        self._check_sealed: Callable[[], None] = lambda: None
         self._sealed_due_s = self.due_s + SEALED_INTERVAL_S
         self._disk = disk
         self._state = state
@@ -49,6 +48,10 @@ class Presence:
         self._files = files
         self._home = self._find_home()
         self._checked_index = writer.next_index
+
+    def watch_sealed(self, check_sealed: Callable[[], None]) -> None:
+        """Let :meth:`check` call ``check_sealed``, at most once in ``SEALED_INTERVAL_S``."""
+        self._check_sealed = check_sealed
 
     def check(self) -> None:
         """Put the segment back if it was deleted.
@@ -64,7 +67,7 @@ class Presence:
         self.due_s = now_s + CHECK_INTERVAL_S
         if now_s >= self._sealed_due_s:
             self._sealed_due_s = now_s + SEALED_INTERVAL_S
-            self.check_sealed()
+            self._check_sealed()
 
     def check_from_cache(self) -> bool:
         """Whether the page cache shows that the segment is in place. That counts as a check."""

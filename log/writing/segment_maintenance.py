@@ -343,7 +343,7 @@ class SegmentMaintenance:
             file.sync()
             marks.store(file, mark)
             file.sync()
-            segment.mark = mark
+            segment.mark_stored(mark)
         finally:
             file.close()
 
@@ -471,5 +471,5 @@ def _load_compacted(file: File, path: str, target: str, first_index: Index) -> S
     first = header_at(file.read_at(DATA_START, HEADER_SIZE), 0, path, DATA_START, first_index)
     segment = Segment(target, first_index)
     segment.load(header, MarkPages().load(file), first, file.size_bytes())
-    segment.is_sealed = True
+    segment.seal()
     return segment

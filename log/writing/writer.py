@@ -16,7 +16,7 @@ from typing import Final
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.memory.pending import (
     AppendWork,
     Limits,
@@ -66,7 +66,6 @@ class SegmentWriter:
         last: the header of the last written batch.
         next_index: the index after the last written batch.
         synced_index: all batches through this index are on stable storage.
-        on_space_short: called when a write cannot reserve as much disk space as it wants.
         is_synced: all writes are synced.
         durable_start: the start offset in the mark on stable storage.
         done: the last completed work.
@@ -101,7 +100,7 @@ class SegmentWriter:
         self.next_index = last.next_index
         self.synced_index = Index(last.next_index - 1)
         self.is_synced = True
-        self.on_space_short: Callable[[], None] = lambda: None
+        self._on_space_short: Callable[[], None] = lambda: None
         self.durable_start = found.start_offset
         self.done: Work | None = None
         self.identity = self._identity_of(segment.path)
@@ -121,6 +120,10 @@ class SegmentWriter:
     def next_offset(self) -> Offset:
         """The offset after the last written record."""
         return self.last.next_offset
+
+    def watch_space(self, on_short: Callable[[], None]) -> None:
+        """See :meth:`quorumlog.log.log.Log.watch_space`."""
+        self._on_space_short = on_short
 
     def perform(self, work: RollWork | TruncateWork | RemakeWork, limits: Limits) -> None:
         """Perform work that changes more than the end of a file. ``limits`` are the values for
@@ -216,7 +219,7 @@ class SegmentWriter:
         end = work.byte_position
         for batch in work.batches if work.segment.key_id is None else self._encrypted(work):
             buffers += batch.head, batch.body
-            end += HEADER_SIZE + len(batch.body)
+            end += batch.size_bytes
         if end > self.allocated_bytes:
             self._allocate(self._file, end)
         filled_bytes = self._filled_bytes
@@ -275,7 +278,7 @@ class SegmentWriter:
         except OSError as error:
             if not is_full(error):
                 raise
-            self.on_space_short()
+            self._on_space_short()
             wanted_bytes = needed_bytes
             file.allocate(wanted_bytes)
         self.allocated_bytes = wanted_bytes
@@ -319,7 +322,7 @@ class SegmentWriter:
         self._file.truncate(work.end)
         self._sync(self._file)
         self.allocated_bytes = work.end
-        work.sealed.mark = self._mark()
+        work.sealed.mark_stored(self._mark())
         self._write_index(work.sealed, work.index, work.end)
 
     def _write_index(self, segment: Segment, index: SparseIndex, end: int) -> None:
@@ -429,8 +432,8 @@ class SegmentWriter:
     def _mark_behind(
         self, last: BatchHeader, byte_position: int, *, is_closed: bool = False
     ) -> Mark:
-        last_index = Index(last.index + last.index_count - 1)
-        next_offset = Offset(last.base_offset + last.record_count)
+        last_index = last.last_index
+        next_offset = last.next_offset
         floor, start_offset = self._limits.commit_floor, self._limits.start_offset
         mark = Mark(
             last_index,

@@ -98,33 +98,37 @@ class CatchUpPacer:
 
 
 class CommitTimer:
-    """Reports to a pacer how long commits take. It times one batch of the node at a time.
-
-    ``core`` leads the group of that batch. None: no batch is being timed.
-    """
+    """Reports to a pacer how long commits take. It times one batch of the node at a time."""
 
     def __init__(self, pacer: CatchUpPacer) -> None:
-        self.core: RaftCore | None = None
+        self._core: RaftCore | None = None
+        """It leads the group of that batch. None: no batch is being timed."""
         self._pacer = pacer
         self._term = self._index = 0
         self._since_s = 0.0
 
     def start(self, replicas: Iterable[Owner]) -> None:
-        """Time the last batch of the first leader among ``replicas`` with uncommitted batches."""
+        """Time the last batch of the first leader among ``replicas`` with uncommitted batches,
+        unless one is being timed."""
+        if self._core is not None:
+            return
         for replica in replicas:
-            core, last_index = replica.core, replica.log.end.next_index - 1
+            core, last_index = replica.core, replica.log.last_index
             if core.leadership is not None and core.commit_index < last_index:
-                self.core, self._term, self._index = core, core.term, last_index
+                self._core, self._term, self._index = core, core.term, last_index
                 self._since_s = self._pacer.now()
                 return
 
     def check(self) -> None:
         """Some group has committed batches."""
-        core, took_s = self.core, self._pacer.now() - self._since_s
-        if core is None or core.term != self._term:
-            self.core = None
+        core = self._core
+        if core is None:
+            return
+        took_s = self._pacer.now() - self._since_s
+        if core.term != self._term:
+            self._core = None
         elif core.commit_index >= self._index:
-            self.core = None
+            self._core = None
             self._pacer.committed(took_s)
         elif took_s > IDLE_S:
-            self.core = None  # a group without a majority must not end the timing of the others
+            self._core = None  # a group without a majority must not end the timing of the others

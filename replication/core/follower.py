@@ -1,7 +1,6 @@
 """How a follower adds the batches of its leader to its log (Raft §5.3; figure 2, AppendEntries)."""
 
 from bisect import bisect_left
-from dataclasses import dataclass
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, gap_batch
@@ -12,38 +11,27 @@ from quorumlog.replication.core.progress import find_conflict_by_term
 from quorumlog.types import Index
 
 
-@dataclass(slots=True)
-class Accepted:
-    """The result of a request."""
-
-    response: AppendResponse
-    truncated_from: Index | None = None
-    """The log was truncated from here on before the batches were appended."""
-
-
 def accept(
     log: RaftLog, configurations: Configurations, commit_index: Index, request: AppendRequest
-) -> Accepted:
+) -> tuple[AppendResponse, Index | None]:
     """Check that ``request`` continues ``log``, and append the batches that are new.
 
     Only a conflicting batch truncates the log. The end of a request does not, because it may be an
     old request that arrives late.
 
+    Returns:
+        The response, and the index from which the log was truncated, or None.
+
     Raises:
         InvariantViolation: the leader has another batch in the place of a committed one.
         ProtocolError: a CONFIG batch contains no configuration. Nothing was changed.
     """
-    prev_index = request.prev_index
-    # Everything before the start of the log was committed, so the logs agree there.
-    if prev_index > log.last_index or (
-        prev_index >= log.start_index and log.term_at(prev_index) != request.prev_term
-    ):
-        return Accepted(_refusal(log, commit_index, request))
+    if not _has_previous(log, request):
+        return _refusal(log, commit_index, request), None
     truncated_from = _append_new(log, configurations, commit_index, request.batches)
     # The request says nothing about batches after its last one.
-    match_index = request.last_index
-    response = AppendResponse(request.term, True, match_index, round=request.round)
-    return Accepted(response, truncated_from)
+    response = AppendResponse(request.term, True, request.last_index, round=request.round)
+    return response, truncated_from
 
 
 def first_conflict(log: RaftLog, batches: tuple[Batch, ...]) -> Index | None:
@@ -55,6 +43,17 @@ def first_conflict(log: RaftLog, batches: tuple[Batch, ...]) -> Index | None:
         if index >= log.start_index and log.term_at(index) != batch.header.term:
             return index
     return None
+
+
+def _has_previous(log: RaftLog, request: AppendRequest) -> bool:
+    """Whether ``log`` has the batch that ``request`` continues."""
+    prev_index, end = request.prev_index, log.end
+    if prev_index > end.last_index:
+        return False
+    if prev_index == end.last_index and request.prev_term == end.last_term:
+        return True
+    # Everything before the start of the log was committed, so the logs agree there.
+    return prev_index < log.start_index or log.term_at(prev_index) == request.prev_term
 
 
 def _refusal(log: RaftLog, commit_index: Index, request: AppendRequest) -> AppendResponse:
@@ -80,39 +79,44 @@ def _append_new(
 ) -> Index | None:
     """Append the batches that ``log`` does not have. Returns the index from which it was truncated,
     or None."""
-    last_index = log.last_index
-    new = batches
-    truncate_from: Index | None = None
-    for number, batch in enumerate(batches):
-        index = batch.header.index
-        if batch.header.index_count > 1:
-            index = _first_to_compare(log, batch.header)
-        if index > last_index:
-            new = batches[number:]
-            break
-        if index >= log.start_index and log.term_at(index) != batch.header.term:
-            if index <= commit_index:
-                raise _committed_conflict(index, commit_index, batch.header.term)
-            new = batches[number:]
-            truncate_from = index
-            break
-    else:
+    if not batches:
         return None
-    changes = [
-        (batch.header.index, Members.decode(batch.body))
-        for batch in new
-        if batch.header.kind is Kind.CONFIG
-    ]
+    new, truncate_from = batches, None
+    if batches[0].header.index <= log.end.last_index:
+        new, truncate_from = _skip_known(log, commit_index, batches)
+        if not new:
+            return None
+    changes = []
+    for batch in new:
+        if batch.header.kind is Kind.CONFIG:
+            changes.append((batch.header.index, Members.decode(batch.body)))
     if truncate_from is not None:
         log.truncate(truncate_from)
         configurations.truncate(truncate_from)
-        last_index = Index(truncate_from - 1)
-    if new[0].header.index <= last_index:
+    if new[0].header.index <= log.end.last_index:
         new = (_rest_of_gap(log, new[0].header), *new[1:])
     log.append(new)
     for index, members in changes:
         configurations.append(index, members)
     return truncate_from
+
+
+def _skip_known(
+    log: RaftLog, commit_index: Index, batches: tuple[Batch, ...]
+) -> tuple[tuple[Batch, ...], Index | None]:
+    """The batches from the first one that ``log`` does not have, and the index from which it has
+    others in their place, or None."""
+    for number, batch in enumerate(batches):
+        index = batch.header.index
+        if batch.header.index_count > 1:
+            index = _first_to_compare(log, batch.header)
+        if index > log.last_index:
+            return batches[number:], None
+        if index >= log.start_index and log.term_at(index) != batch.header.term:
+            if index <= commit_index:
+                raise _committed_conflict(index, commit_index, batch.header.term)
+            return batches[number:], index
+    return (), None
 
 
 def _first_to_compare(log: RaftLog, gap: BatchHeader) -> Index:

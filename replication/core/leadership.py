@@ -18,7 +18,7 @@ from math import inf
 from typing import Final
 
 from quorumlog.errors import InvariantViolation, Unavailable
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, size_of
+from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Members
@@ -75,7 +75,7 @@ class Leadership:
         self.transfer: Transfer | None = None
         self.step_down_by: float | None = None
         """When a leader that is no longer a voter steps down at the latest; None on a voter."""
-        self.due = False
+        self.due = True
         """Whether :meth:`collect` may have something to send."""
         self.cold_reads: dict[NodeId, ColdRead] = {}
         """What followers that are far behind need next. The driver passes it to
@@ -106,8 +106,7 @@ class Leadership:
         self.commit_bound = 0.0
         """No follower has acknowledged a later batch, so none is on a majority. Infinite if this
         node is the only voter."""
-        self.has_asked_in_vain = False
-        """A follower that was asked for an overdue response was only slow. The node resets it."""
+        self._has_asked_in_vain = False
         self.has_peers = members.all_nodes != (node_id,)
         """Whether this leader sends messages to any other node."""
         # Most followers have all batches before the no-op, so it is sent to all of them without a
@@ -141,6 +140,17 @@ class Leadership:
 
     # -- inputs --------------------------------------------------------------------------------
 
+    def batches_proposed(self, now: float) -> None:
+        if self.has_peers:
+            self.due = True
+        if self._is_quiesced and self.reads.count:
+            # The group has readers. The requests with these batches extend its lease at no cost.
+            self.reads.renew_round(now, self._config.heartbeat_s)
+
+    def noop_persisted(self) -> None:
+        """The term is durable, so even a leader that has elected itself may announce it."""
+        self.due = True
+
     def set_members(self, members: Members, now: float) -> None:
         """``members`` applies from the last batch in the log on.
 
@@ -154,10 +164,16 @@ class Leadership:
         self._removed = {peer: before[peer] for peer in before if peer not in self.peers}
         self.has_peers = bool(self.peers or self._removed)
         for progress in self._removed.values():
-            progress.notice_due = True
+            progress.request_notice()
         if self.transfer is not None and self.transfer.target not in members.voters:
             self.transfer = None
         self.due = True
+
+    def end_members_change(self) -> None:
+        """The configuration is committed."""
+        if self._members.outgoing or self._node_id not in self._members.voters:
+            raise InvariantViolation(f"{self._node_id} cannot go on leading {self._members}")
+        self.is_changing_members = False
 
     def tick(self, now: float) -> None:
         """End a transfer that has taken too long, and begin a round of heartbeats if one is due."""
@@ -176,7 +192,7 @@ class Leadership:
         overdue_index, self._commit_notice = self._commit_notice[1], None
         for progress in self.peers.values():
             if progress.sent_commit_index < overdue_index:
-                progress.notice_due = True
+                progress.request_notice()
                 self.due = True
         if overdue_index < commit_index:
             self.commit_advanced(commit_index, now)
@@ -188,7 +204,7 @@ class Leadership:
 
     def note_contact(self, peer: NodeId, now: float) -> None:
         """``peer`` has sent a response of this term, which will be handled later or never."""
-        self.peers[peer].last_contact_at = now
+        self.peers[peer].note_contact(now)
 
     def handle_response(self, peer: NodeId, response: AppendResponse, now: float) -> None:
         """Handle a response of this term. Responses of removed nodes are ignored.
@@ -199,15 +215,13 @@ class Leadership:
         progress = self.peers.get(peer)
         if progress is None:
             return
-        progress.last_contact_at = now
+        was_asked = progress.responded(now)
         if response.round > progress.confirmed_round:
             self._note_round(peer, progress, response.round)
-        last_index = self._end.next_index - 1
-        if progress.is_asked:
-            progress.is_asked = False
-            # A refusal shows a lost request, and a higher index a lost response.
-            if response.success and response.match_index <= progress.match_index:
-                self.has_asked_in_vain = True
+        last_index = self._end.last_index
+        # A refusal shows a lost request, and a higher index a lost response.
+        if was_asked and response.success and response.match_index <= progress.match_index:
+            self._has_asked_in_vain = True
         if response.success:
             if response.match_index > last_index:
                 raise InvariantViolation(
@@ -218,16 +232,10 @@ class Leadership:
             if response.match_index > self.commit_bound:
                 self.commit_bound = response.match_index
         elif not progress.is_refusal_stale(response.rejected_index):
-            if progress.probing and response.rejected_index == progress.match_index:
-                # The follower refuses the batch that it had acknowledged: it lost power, and its
-                # log does not sync each batch. Committed batches stay committed.
-                progress.forget_match()
             agreement = find_conflict_by_term(
                 self._log, response.conflict_index, response.conflict_term
             )
-            progress.probe(max(agreement, progress.match_index) + 1)
-            if response.rejected_index == self._log.start_index - 1:
-                progress.needs_state = True
+            progress.refused(response.rejected_index, agreement, self._log.start_index)
         if progress.notice_due or progress.next_index <= last_index:
             self.due = True
         transfer = self.transfer
@@ -242,8 +250,7 @@ class Leadership:
             raise InvariantViolation(
                 f"{peer} answers round {number} of term {self._term}, which was never started"
             )
-        progress.confirmed_round = number
-        progress.confirmed_at = self.reads.opened_at(number)
+        progress.confirm_round(number, self.reads.opened_at(number))
 
     def read(self, commit_index: Index, now: float) -> int:
         """Confirm with the other members that this node still leads. Returns the number of the
@@ -256,8 +263,6 @@ class Leadership:
     def take_confirmed_reads(self, commit_index: Index) -> list[tuple[int, Index]]:
         """The reads that a majority has confirmed since the last call: (number, index)."""
         reads = self.reads
-        if not reads.waiting:
-            return []
         peers = self.peers
         confirmed_round = agreed(
             self._members,
@@ -293,7 +298,7 @@ class Leadership:
     def notify_all(self) -> None:
         """Send a request to every member with the next :meth:`collect`."""
         for progress in self.peers.values():
-            progress.notice_due = True
+            progress.request_notice()
         self.due = True
 
     # -- a quiesced leader ---------------------------------------------------------------------
@@ -310,28 +315,37 @@ class Leadership:
         is active, so it gets none."""
         progress = self.peers.get(peer)
         if progress is not None:
-            progress.is_left_out = True
+            progress.leave_out()
             # It is not fed, so its read would be repeated without end.
             self.cold_reads.pop(peer, None)
 
     def resume(self, now: float) -> None:
-        """The quiescence ends. Until now, the heartbeats of their nodes have spoken for the
-        followers that were not left out."""
+        """The quiescence ends."""
         self._is_quiesced = False
         self.note_caught_up(now)
         for progress in self.peers.values():
-            if not progress.is_left_out:
-                progress.last_contact_at = now
-            progress.is_left_out = False
+            progress.resume(now)
         self.notify_all()
 
     def note_caught_up(self, now: float) -> None:
         """Note which followers have the whole log. No responses to heartbeats show that while the
         group is quiesced."""
-        last_index = self._end.next_index - 1
+        last_index = self._end.last_index
         for progress in self.peers.values():
-            if progress.match_index == last_index and not progress.is_left_out:
-                progress.caught_up_at = now
+            progress.note_caught_up(last_index, now)
+
+    def take_commit_notice(self, peer: NodeId, commit_index: Index) -> bool:
+        """Whether the node has to tell ``peer`` of ``commit_index``. It then counts as told."""
+        progress = self.peers.get(peer)
+        if progress is None or progress.is_left_out or progress.sent_commit_index >= commit_index:
+            return False
+        progress.commit_sent(commit_index)
+        return True
+
+    def take_asked_in_vain(self) -> bool:
+        """Whether, since the last call, a follower that was asked again was only slow."""
+        has_asked_in_vain, self._has_asked_in_vain = self._has_asked_in_vain, False
+        return has_asked_in_vain
 
     def check_responses(self, now: float, slack_s: float, patience_s: float) -> Responses:
         """Send an empty request to each follower whose response is overdue. As a heartbeat would,
@@ -340,31 +354,25 @@ class Leadership:
         A follower that ignores these requests for an election timeout is left out. A response to
         batches may take ``patience_s`` longer than one to a read, which waits for no disk.
         """
-        config, reads, last_index = self._config, self.reads, self._end.next_index - 1
+        config, reads, last_index = self._config, self.reads, self._end.last_index
         overdue_since = now - _OVERDUE_HEARTBEATS * config.heartbeat_s - slack_s
         result = Responses.COMPLETE
         for progress in self.peers.values():
             if progress.is_left_out:
                 continue
             owes_round = reads.waiting and progress.confirmed_round < reads.round
-            waits_since = max(progress.last_contact_at, progress.caught_up_at)
             if progress.match_index == last_index and not owes_round:
-                progress.caught_up_at = now
-            elif waits_since + (0.0 if owes_round else patience_s) > overdue_since:
+                progress.note_caught_up(last_index, now)
+            elif progress.waits_since + (0.0 if owes_round else patience_s) > overdue_since:
                 result = max(result, Responses.AWAITED)
             else:
-                progress.is_asked = not owes_round
-                result = max(result, self._ask_again(progress, now, slack_s))
+                timeout_s = config.election_timeout_s + slack_s
+                if progress.ask_again(now, timeout_s, for_batches=not owes_round):
+                    self.due = True
+                    result = max(result, Responses.OVERDUE)
+                else:
+                    result = Responses.MISSING
         return result
-
-    def _ask_again(self, progress: Progress, now: float, slack_s: float) -> Responses:
-        if progress.asked_at <= max(progress.last_contact_at, progress.caught_up_at):
-            progress.asked_at = now
-        elif now - progress.asked_at > self._config.election_timeout_s + slack_s:
-            progress.is_left_out = True
-            return Responses.MISSING
-        progress.notice_due = self.due = True
-        return Responses.OVERDUE
 
     # -- questions -----------------------------------------------------------------------------
 
@@ -450,8 +458,8 @@ class Leadership:
         self.due = False
         if self._elected_alone and durable_index < self.first_index:
             # A single voter elects itself without any message that proves its term durable. So it
-            # must not announce the term before the no-op is durable. persisted() makes this due
-            # again.
+            # must not announce the term before the no-op is durable. noop_persisted() makes this
+            # due again.
             return []
         messages: list[tuple[NodeId, Message]] = []
         shared: _Shared = {}
@@ -466,16 +474,16 @@ class Leadership:
             for peer in self.cold_reads.keys() - self.peers.keys():
                 del self.cold_reads[peer]
         if messages:
-            self.reads.is_round_sent = True
+            self.reads.round_sent()
             if self._commit_notice is not None:
                 self._drop_notice_if_sent(commit_index)
         transfer = self.transfer
         if (
             transfer is not None
             and transfer.sent_in_round is None
-            and self.peers[transfer.target].match_index == self._log.last_index
+            and self.peers[transfer.target].match_index == self._end.last_index
         ):
-            transfer.sent_in_round = self.reads.round
+            transfer.order_sent(self.reads.round)
             self._lease_ended = True
             messages.append((transfer.target, TimeoutNow(self._term)))
         return messages
@@ -505,7 +513,7 @@ class Leadership:
             # the follower.
             progress.probe(log.start_index)
         is_informed = False
-        log_end = self._end.next_index - 1
+        log_end = self._end.last_index
         inflight = progress.inflight
         while progress.next_index <= log_end and not progress.probing:
             room_bytes = config.max_inflight_bytes - progress.inflight_bytes
@@ -518,12 +526,9 @@ class Leadership:
                 break
             key = first_index, limit_bytes
             if key not in shared:
-                batches, size_bytes = log.slice(first_index, limit_bytes), 0
-                for batch in batches:
-                    header = batch.header
-                    size_bytes += HEADER_SIZE + header.body_length
+                batches = log.slice(first_index, limit_bytes)
                 request = self._request(first_index, commit_index, batches)
-                shared[key] = request, header.index + header.index_count - 1, size_bytes
+                shared[key] = request, batches[-1].header.last_index, size_of(batches)
             request, last_index, size_bytes = shared[key]
             if (
                 inflight
@@ -535,14 +540,13 @@ class Leadership:
             progress.sent(last_index, size_bytes)
             messages.append((peer, request))
             is_informed = True
-        if progress.notice_due and not is_informed:
+        if progress.take_notice() and not is_informed:
             messages.append((peer, self._request(progress.next_index, commit_index, [])))
             # A quiesced leader does not always notice the loss of an empty request, and sends no
             # heartbeat after it. So the follower still needs the commit notice of the node.
             is_informed = not self._is_quiesced
-        progress.notice_due = False
         if is_informed:
-            progress.sent_commit_index = commit_index
+            progress.commit_sent(commit_index)
 
     def feed(self, peer: NodeId, batches: Sequence[Batch], commit_index: Index) -> Message | None:
         """The request for ``peer`` with ``batches``, which were read for its entry in
@@ -558,7 +562,7 @@ class Leadership:
         if not is_next or first.index < self._log.start_index:
             return None
         progress.sent(batches[-1].header.last_index, size_of(batches))
-        progress.sent_commit_index = commit_index
+        progress.commit_sent(commit_index)
         self.due = True
         return self._request(first.index, commit_index, batches)
 

@@ -14,6 +14,9 @@ class LogEnd(Protocol):
     def next_index(self) -> Index: ...
 
     @property
+    def last_index(self) -> Index: ...
+
+    @property
     def last_term(self) -> Term: ...
 
     @property

@@ -67,10 +67,7 @@ class AppendRequest:
     @property
     def last_index(self) -> Index:
         """The last index that the request covers. A GAP batch covers several."""
-        if not self.batches:
-            return self.prev_index
-        last = self.batches[-1].header
-        return Index(last.index + last.index_count - 1)
+        return self.batches[-1].header.last_index if self.batches else self.prev_index
 
 
 @dataclass(slots=True, unsafe_hash=True)

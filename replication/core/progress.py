@@ -17,6 +17,7 @@ own log with the term in the response. Each round trip skips whole terms on both
 from collections import deque
 from dataclasses import dataclass
 
+from quorumlog.errors import InvariantViolation
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.types import Index, NodeId
 
@@ -25,15 +26,15 @@ class Progress:
     """The leader's view of one follower: how far their logs agree, and what is on its way to it."""
 
     __slots__ = (
+        "_asked_at",
         "_ended_at",
+        "_is_asked",
         "_last_index",
-        "asked_at",
         "caught_up_at",
         "confirmed_at",
         "confirmed_round",
         "inflight",
         "inflight_bytes",
-        "is_asked",
         "is_left_out",
         "last_contact_at",
         "match_index",
@@ -47,7 +48,7 @@ class Progress:
     def __init__(self, next_index: Index, now: float, *, probing: bool) -> None:
         self.match_index = Index(0)
         """The follower's log is durable, and equal to the leader's, through here. Only
-        :meth:`forget_match` lowers it."""
+        :meth:`refused` lowers it."""
         self.next_index = next_index
         """The first batch to send next. It is above ``match_index``."""
         self.probing = probing
@@ -69,9 +70,9 @@ class Progress:
         that time."""
         self.is_left_out = False
         """The group is quiesced without this follower, which gets nothing until that ends."""
-        self.asked_at = float("-inf")
+        self._asked_at = float("-inf")
         """When a quiesced leader began to ask for an overdue response, seconds."""
-        self.is_asked = False
+        self._is_asked = False
         """It was asked for an overdue response to batches, and has not responded since."""
         self.sent_commit_index = 0
         self.inflight_bytes = 0
@@ -80,9 +81,44 @@ class Progress:
 
     def sent(self, last_index: int, size_bytes: int) -> None:
         """Batches through ``last_index`` were sent."""
+        if self.probing or last_index < self.next_index:
+            raise InvariantViolation(
+                f"batches through {last_index} were sent to a follower that "
+                f"{'is probed at' if self.probing else 'needs'} {self.next_index}"
+            )
         self.inflight.append((last_index, size_bytes))
         self.inflight_bytes += size_bytes
         self.next_index = Index(last_index + 1)
+
+    def request_notice(self) -> None:
+        self.notice_due = True
+
+    def take_notice(self) -> bool:
+        """Whether a notice was due. The caller sends it."""
+        was_due, self.notice_due = self.notice_due, False
+        return was_due
+
+    def commit_sent(self, commit_index: Index) -> None:
+        if commit_index < self.sent_commit_index:
+            raise InvariantViolation(
+                f"commit index {commit_index} was sent after {self.sent_commit_index}"
+            )
+        self.sent_commit_index = commit_index
+
+    def note_contact(self, now: float) -> None:
+        self.last_contact_at = now
+
+    def responded(self, now: float) -> bool:
+        """A response is being handled. Returns whether the leader had asked for it again."""
+        self.last_contact_at = now
+        was_asked, self._is_asked = self._is_asked, False
+        return was_asked
+
+    def confirm_round(self, number: int, opened_at: float) -> None:
+        if number <= self.confirmed_round:
+            raise InvariantViolation(f"read round {number} follows {self.confirmed_round}")
+        self.confirmed_round = number
+        self.confirmed_at = opened_at
 
     def acknowledged(self, match_index: Index, last_index: int, now: float) -> None:
         """The follower has acknowledged everything through ``match_index``. The leader's log ends
@@ -118,10 +154,16 @@ class Progress:
             return rejected_index != self.next_index - 1
         return not self.match_index <= rejected_index < self.next_index
 
-    def forget_match(self) -> None:
-        """The follower has lost batches that it had acknowledged. It has to acknowledge them
-        again."""
-        self.match_index = Index(0)
+    def refused(self, rejected_index: int, agreement: Index, start_index: Index) -> None:
+        """The follower lacks batch ``rejected_index``. The logs may agree through ``agreement``,
+        and the leader's starts at ``start_index``."""
+        if self.probing and rejected_index == self.match_index:
+            # The follower refuses the batch that it had acknowledged: it lost power, and its log
+            # does not sync each batch. Committed batches stay committed.
+            self.match_index = Index(0)
+        self.probe(max(agreement, self.match_index) + 1)
+        if rejected_index == start_index - 1:
+            self.needs_state = True
 
     def probe(self, next_index: int) -> None:
         """Probe the follower at ``next_index - 1``. Requests in flight count as lost.
@@ -129,12 +171,50 @@ class Progress:
         If it was already probed there without success, because the leader's log starts later, the
         next heartbeat probes again.
         """
+        if next_index <= self.match_index:
+            raise InvariantViolation(
+                f"a follower with {self.match_index} batches is probed at {next_index}"
+            )
         if not self.probing or next_index != self.next_index:
             self.notice_due = True
         self.probing = True
         self.next_index = Index(next_index)
         self.inflight.clear()
         self.inflight_bytes = 0
+
+    # -- while the group is quiesced -----------------------------------------------------------
+
+    @property
+    def waits_since(self) -> float:
+        """From when a response that the follower owes counts as awaited."""
+        return max(self.last_contact_at, self.caught_up_at)
+
+    def note_caught_up(self, last_index: Index, now: float) -> None:
+        """The leader's log still ends with ``last_index``."""
+        if self.match_index == last_index and not self.is_left_out:
+            self.caught_up_at = now
+
+    def ask_again(self, now: float, timeout_s: float, *, for_batches: bool) -> bool:
+        """Request an overdue response. After ``timeout_s`` of that, leave the follower out
+        instead, and return False."""
+        self._is_asked = for_batches
+        if self._asked_at <= self.waits_since:
+            self._asked_at = now
+        if now - self._asked_at > timeout_s:
+            self.leave_out()
+            return False
+        self.request_notice()
+        return True
+
+    def leave_out(self) -> None:
+        self.is_left_out = True
+
+    def resume(self, now: float) -> None:
+        """The quiescence ends. Until now, the heartbeats of its node have spoken for a follower
+        that was not left out."""
+        if not self.is_left_out:
+            self.last_contact_at = now
+        self.is_left_out = False
 
 
 def find_conflict_by_term(log: RaftLog, bound: int, term: int) -> Index:
@@ -169,3 +249,8 @@ class Transfer:
     """When this leader gives up the transfer and continues to lead."""
     sent_in_round: int | None = None
     """The round in which TimeoutNow was sent; None: it was not sent yet."""
+
+    def order_sent(self, read_round: int) -> None:
+        if self.sent_in_round is not None:
+            raise InvariantViolation(f"{self.target} was sent TimeoutNow twice in one transfer")
+        self.sent_in_round = read_round

@@ -51,9 +51,6 @@ _SLACK_SPREAD: Final = 4
 candidates split the votes if they start within one and a half round trips, which is what a pre-vote
 and a vote request take."""
 
-_PLAIN_KINDS: Final = frozenset({Kind.RECORDS, Kind.COMMAND})
-"""Batches that take one index, and mean nothing to Raft itself."""
-
 
 class RaftCore:
     """One member of one group. Every ``now`` is in seconds of one monotonic clock.
@@ -170,11 +167,10 @@ class RaftCore:
         """The random factor of the timeout slack. It follows from the random election timeout."""
         self._election_at = 0.0
         self.timeout_slack_s = 0.0
-        """How much longer than its timeouts the member waits for messages at present. Set by the
-        driver. It influences only timing."""
+        """How much longer than its timeouts the member waits for messages at present."""
         self.disk_delay_s = 0.0
         """How much longer than the timeouts allow a disk takes to save a vote at present; 0 for
-        fast disks. Set by the driver. It influences only timing."""
+        fast disks."""
         self._timer_duration_s = 0.0
         """The duration that the election timer was last set to."""
         self._has_deferred_election = False
@@ -259,15 +255,36 @@ class RaftCore:
         if self.quiesced and self._is_unquiesced_by(message):
             self.unquiesce(now)
         if isinstance(message, AppendResponse):
-            self._receive_append_response(sender, message, now)
+            self.receive_response(sender, message, now)
         elif isinstance(message, AppendRequest):
-            self._receive_append_request(sender, message, now)
+            self.receive_request(sender, message, now)
         elif isinstance(message, VoteRequest):
             self._receive_vote_request(sender, message, now)
         elif isinstance(message, VoteResponse):
             self._receive_vote_response(sender, message, now)
         else:
             self._receive_timeout_now(sender, message, now)
+
+    def is_routine_request(self, sender: NodeId, request: AppendRequest) -> bool:
+        """Whether the known leader continues this log with further batches. Such a request needs no
+        disk read and ends no quiescence, so it may go straight to :meth:`receive_request`. Safety
+        does not depend on this, because that method checks every request in full."""
+        return (
+            request.batches != ()
+            and request.term == self.term
+            and sender == self.leader_id
+            and request.prev_index == self._end.last_index
+            and request.prev_term == self._end.last_term
+        )
+
+    def is_routine_response(self, response: AppendResponse) -> bool:
+        """The same for :meth:`receive_response`: whether a follower acknowledges batches."""
+        return response.success and response.term == self.term and self.leadership is not None
+
+    def set_delays(self, timeout_slack_s: float, disk_delay_s: float) -> None:
+        """Messages and disks have these delays from now on. They influence only timing."""
+        self.timeout_slack_s = timeout_slack_s
+        self.disk_delay_s = disk_delay_s
 
     def tick(self, now: float) -> None:
         """Do what is due at ``now``. Does nothing before :attr:`deadline`."""
@@ -297,16 +314,11 @@ class RaftCore:
         leadership = self.leadership
         if leadership is None:
             raise NotLeader()
-        if not self.quiesced:
-            if leadership.is_transferring:
-                raise NotLeader("leadership is being transferred")
-        elif not self.has_unfinished_work:
+        if self.quiesced:
             self._begin_work(leadership, now)
-        if leadership.has_peers:
-            leadership.due = True
-        if self.quiesced and leadership.reads.count:
-            # The group has readers. The requests with these batches extend its lease at no cost.
-            leadership.reads.renew_round(now, self._config.heartbeat_s)
+        elif leadership.is_transferring:
+            raise NotLeader("leadership is being transferred")
+        leadership.batches_proposed(now)
         end = self._end
         timestamp_ms = max(timestamp_ms, end.last_timestamp_ms)
         index: int = end.next_index
@@ -318,59 +330,6 @@ class RaftCore:
             offset += draft.record_count
         self._log.append(batches)
         return tuple(batches)
-
-    def extend(self, sender: NodeId, request: AppendRequest, now: float) -> AppendResponse | None:
-        """Handle the usual request: the known leader continues this log with further batches.
-
-        Returns:
-            The response, which must wait until the log is flushed. None: the request is not of
-            this kind, and nothing was changed. :meth:`receive` handles it.
-        """
-        end, batches, due_since = self._end, request.batches, self._response_due_since
-        if (
-            not batches
-            or request.term != self.term
-            or sender != self.leader_id
-            or request.prev_index != end.next_index - 1
-            or request.prev_term != end.last_term
-            # The response must not overtake the save of this term, or earlier responses.
-            or self.outbox.hard_state_changed
-            or self.outbox.durable_messages
-            or (due_since is not None and now - due_since >= self._config.heartbeat_s / 2)
-        ):
-            return None
-        for batch in batches:
-            if batch.header.kind not in _PLAIN_KINDS:
-                return None
-        self._log.append(batches)
-        self._promised_until = now + self._config.election_timeout_s
-        self._election_at = now + self._election_timeout_s
-        if due_since is None:
-            self._response_due_since = now
-        self.leader_commit_index = request.commit_index
-        match_index = batch.header.index
-        # A notice may have overtaken this request. This log is a prefix of the leader's now.
-        commit_index = max(request.commit_index, self._noticed_commit_index)
-        if commit_index > self.commit_index:
-            self.commit_index = min(commit_index, match_index)
-        return AppendResponse(self.term, True, match_index, round=request.round)
-
-    def count(self, sender: NodeId, response: AppendResponse, now: float) -> bool:
-        """Handle the usual response: a follower acknowledges batches to the leader of this term.
-
-        Returns:
-            False: the response is not of this kind, and nothing was changed. :meth:`receive`
-            handles it.
-        """
-        leadership = self.leadership
-        if leadership is None or not response.success or response.term != self.term:
-            return False
-        leadership.handle_response(sender, response, now)
-        if leadership.reads.waiting:
-            self._confirm_reads(leadership)
-        if response.match_index > self.commit_index:
-            self._advance_commit(now)
-        return True
 
     def begin_members_change(self, members: Members, timestamp_ms: int, now: float) -> Batch:
         """Start the change to ``members`` (Raft §6). Returns the CONFIG batch that was appended.
@@ -440,7 +399,7 @@ class RaftCore:
         follows. The caller must not report a batch that was truncated since, even if it was
         appended again.
         """
-        log_end = self._end.next_index - 1
+        log_end = self._end.last_index
         if not self.durable_index < last_index <= log_end:
             return
         term = self._end.last_term if last_index == log_end else self._log.term_at(last_index)
@@ -448,7 +407,7 @@ class RaftCore:
             return
         leadership = self.leadership
         if leadership is not None and self.durable_index < leadership.first_index <= last_index:
-            leadership.due = True
+            leadership.noop_persisted()
         self.durable_index = last_index
         self._response_due_since = None if last_index == log_end else now
         if leadership is not None and leadership.commit_bound > self.commit_index:
@@ -518,20 +477,13 @@ class RaftCore:
         leadership = self.leadership
         if leadership is not None and leadership.due:
             return True
-        outbox = self.outbox
-        return bool(
-            outbox.durable_messages
-            or outbox.messages
-            or outbox.hard_state_messages
-            or outbox.events
-            or outbox.hard_state_changed
-        )
+        return not self.outbox.is_empty
 
     def take_ready(self) -> Ready:
         """Everything that is new since the last call."""
         leadership = self.leadership
         if leadership is not None and leadership.due:
-            self.outbox.messages += leadership.collect(self.commit_index, self.durable_index)
+            self.outbox.messages.extend(leadership.collect(self.commit_index, self.durable_index))
         return self.outbox.take(self.term, self.vote, self.commit_index)
 
     # -- terms and roles (§5.1) ----------------------------------------------------------------
@@ -541,7 +493,7 @@ class RaftCore:
         self.vote = None
         self._is_saving_vote = False
         self._noticed_commit_index = Index(0)
-        self.outbox.hard_state_changed = True
+        self.outbox.request_save()
 
     def _become(self, role: Role) -> None:
         if role not in TRANSITIONS[self.role]:
@@ -573,10 +525,10 @@ class RaftCore:
     def _follow(self, leader: NodeId, term: Term, now: float) -> None:
         """Accept ``leader`` as the leader of ``term``, which is not an older term."""
         known = self.leader_id
-        if term == self.term and known is not None and known != leader:
-            raise InvariantViolation(f"term {term} has two leaders: {known} and {leader}")
-        if term > self.term or self.role is not Role.FOLLOWER or known is None:
+        if term > self.term or known is None:
             self._become_follower(term, leader, now)
+        elif known != leader:
+            raise InvariantViolation(f"term {term} has two leaders: {known} and {leader}")
         self._promised_until = now + self._config.election_timeout_s
         self._election_at = now + self._election_timeout_s
         self._undecided_elections = 0
@@ -634,7 +586,7 @@ class RaftCore:
         self._count_votes(now)
 
     def _request_votes(self, term: Term, *, pre: bool, force: bool) -> None:
-        request = VoteRequest(term, self._log.last_index, self._log.last_term, pre, force)
+        request = VoteRequest(term, self._end.last_index, self._end.last_term, pre, force)
         for voter in self.members.voting:
             if voter != self._node_id:
                 self.outbox.hard_state_messages.append((voter, request))
@@ -727,7 +679,7 @@ class RaftCore:
         if self.vote is None:
             self.vote = candidate
             self._is_saving_vote = True
-            self.outbox.hard_state_changed = True
+            self.outbox.request_save()
         if self.role is Role.PRE_CANDIDATE:
             self._become(Role.FOLLOWER)
         self._restart_election_timer(now)
@@ -772,7 +724,6 @@ class RaftCore:
             members=self.members,
             now=now,
         )
-        self.leadership.due = True
         self.outbox.events.append(BecameLeader(self.term))
         self._set_leader(self._node_id)
         # Batches of earlier terms are not committed by counting (§5.4.2), so each term begins with
@@ -788,10 +739,8 @@ class RaftCore:
         self._log.append([batch])
         return batch
 
-    def _receive_append_request(self, sender: NodeId, request: AppendRequest, now: float) -> None:
-        if usual := self.extend(sender, request, now):
-            self.outbox.durable_messages.append((sender, usual))
-            return
+    def receive_request(self, sender: NodeId, request: AppendRequest, now: float) -> None:
+        """The part of :meth:`receive` for a request. All batches of a follower come this way."""
         if request.term < self.term:
             # The term in the response tells the sender that it was replaced.
             self.outbox.hard_state_messages.append((sender, AppendResponse(self.term, False)))
@@ -800,14 +749,15 @@ class RaftCore:
         self.leader_commit_index = request.commit_index
         configurations = self._configurations
         before = configurations.current
-        accepted = accept(self._log, configurations, self.commit_index, request)
-        if accepted.truncated_from is not None:
-            self.durable_index = min(self.durable_index, Index(accepted.truncated_from - 1))
+        response, truncated_from = accept(self._log, configurations, self.commit_index, request)
+        if truncated_from is not None:
+            self.durable_index = min(self.durable_index, Index(truncated_from - 1))
         if configurations.current is not before and configurations.current != before:
+            configurations.committed(self.commit_index)
             self.outbox.events.append(MembersChanged(self.members))
-        response = accepted.response
         if response.success:
-            self._set_commit_index(min(request.commit_index, response.match_index))
+            if request.commit_index > self.commit_index:
+                self._set_commit_index(min(request.commit_index, response.match_index))
             if self._noticed_commit_index > self.commit_index:
                 # The notice has overtaken this request.
                 self.commit_noticed(self.term, self._noticed_commit_index)
@@ -843,16 +793,17 @@ class RaftCore:
 
     # -- commitment (§5.3, §5.4.2) -------------------------------------------------------------
 
-    def _receive_append_response(
-        self, sender: NodeId, response: AppendResponse, now: float
-    ) -> None:
-        if self.count(sender, response, now):
-            return
+    def receive_response(self, sender: NodeId, response: AppendResponse, now: float) -> None:
+        """The part of :meth:`receive` for the response to a request."""
+        leadership = self.leadership
         if response.term > self.term:
             self._become_follower(response.term, None, now)
-        elif response.term == self.term and self.leadership is not None:
-            self.leadership.handle_response(sender, response, now)
-            self._confirm_reads(self.leadership)
+        elif response.term == self.term and leadership is not None:
+            leadership.handle_response(sender, response, now)
+            if leadership.reads.waiting:
+                self._confirm_reads(leadership)
+            if response.success and response.match_index > self.commit_index:
+                self._advance_commit(now)
 
     def _advance_commit(self, now: float) -> None:
         leadership = self.leadership
@@ -861,7 +812,7 @@ class RaftCore:
         index = leadership.quorum_match(self.durable_index)
         # Terms never decrease along the log: from the no-op on, every batch is of this term.
         if index > self.commit_index and index >= leadership.first_index:
-            self.commit_index = index
+            self._set_commit_index(index)
             if not self.quiesced:
                 leadership.commit_advanced(index, now)
             if leadership.reads.waiting:
@@ -893,15 +844,15 @@ class RaftCore:
         if members.outgoing:
             self._append_members(members.final, self._log.last_timestamp_ms, now)
             return
-        self.outbox.messages += leadership.final_messages_to_removed(self.commit_index)
+        self.outbox.messages.extend(leadership.final_messages_to_removed(self.commit_index))
         if self._node_id not in members.voters:
             # Pending proposals get some time to be committed. Otherwise their outcome would be
             # unknown.
             leadership.schedule_step_down(now + 2 * self.disk_delay_s)
-            if self.commit_index == self._log.last_index:
+            if self.commit_index == self._end.last_index:
                 self._resign(leadership, now)
         else:
-            leadership.is_changing_members = False
+            leadership.end_members_change()
 
     def _resign(self, leadership: Leadership, now: float) -> None:
         """Send the commit index to all members, let another one be elected, and step down.
@@ -918,14 +869,14 @@ class RaftCore:
         self._become_follower(self.term, None, now)
 
     def _set_commit_index(self, index: Index) -> None:
+        """The only place where the commit index changes. It never decreases."""
         if index <= self.commit_index:
             return
         if index >= self._end.next_index:
             raise InvariantViolation(
-                f"batch {index} is committed, but this log ends at {self._log.last_index}"
+                f"batch {index} is committed, but this log ends at {self._end.last_index}"
             )
         self.commit_index = index
-        self._configurations.committed(index)
 
     # -- quiescence: groups without timers (docs/design/raft.md) ----------------------------------
     # A leader quiesces when its followers keep up, and they quiesce with it. From then on, the
@@ -982,7 +933,7 @@ class RaftCore:
         if replicates:
             # The members count as changing until the first batch of the term is committed.
             return not (leadership.is_transferring or leadership.is_changing_members)
-        is_complete = self.commit_index == self.durable_index == self._log.last_index
+        is_complete = self.commit_index == self.durable_index == self._end.last_index
         return is_complete and not leadership.is_busy and not self.members.outgoing
 
     def _keeps_up(self, leadership: Leadership, progress: Progress, replicates: bool) -> bool:
@@ -1018,7 +969,7 @@ class RaftCore:
         if responses is Responses.MISSING:
             self.unquiesce(now)
         elif responses is Responses.COMPLETE and not leadership.reads.waiting:
-            self.has_unfinished_work = self.durable_index < self._end.next_index - 1
+            self.has_unfinished_work = self.durable_index < self._end.last_index
         return responses
 
     def extend_lease(self, now: float) -> None:
@@ -1038,10 +989,9 @@ class RaftCore:
             return
         if commit_index > self._noticed_commit_index:
             self._noticed_commit_index = commit_index
-        end = self._end
         # A log that ends with a batch of this term is a prefix of the leader's (Log Matching).
-        if end.last_term == term:
-            self.commit_index = min(commit_index, Index(end.next_index - 1))
+        if self._end.last_term == term:
+            self._set_commit_index(min(commit_index, self._end.last_index))
 
     def is_quiesced_with(self, peer: NodeId) -> bool:
         """Whether this is a quiesced leader and ``peer`` quiesced with it."""

@@ -49,17 +49,20 @@ class Reads:
         self._keep_s = keep_s
         self._max_waiting = max_waiting
         self._opened_at: deque[float] = deque([now])
-        self.is_round_sent = False
-        """Whether a request with ``round`` was sent. The leader sets it."""
+        self._is_round_sent = False
         self.waiting: deque[_Read] = deque()
         self.count = 0
         """The number of reads that have waited for a round."""
 
+    def round_sent(self) -> None:
+        """A request with ``round`` was sent, so later reads need a new round."""
+        self._is_round_sent = True
+
     def open_round(self, now: float) -> None:
         """Start a new round, unless no request with the present one was sent yet."""
-        if not self.is_round_sent:
+        if not self._is_round_sent:
             return
-        self.is_round_sent = False
+        self._is_round_sent = False
         self.round += 1
         opened_at = self._opened_at
         opened_at.append(now)

@@ -106,6 +106,28 @@ class Outbox:
         self.hard_state_changed = False
         self.taken_commit_index = commit_index
 
+    @property
+    def is_empty(self) -> bool:
+        return not (
+            self.durable_messages
+            or self.hard_state_changed
+            or self.messages
+            or self.hard_state_messages
+            or self.events
+        )
+
+    def request_save(self) -> None:
+        """Term or vote have changed."""
+        self.hard_state_changed = True
+
+    def take_acknowledgements(self) -> list[tuple[NodeId, Message]]:
+        """Take ``durable_messages`` without a Ready, if they are the only output. Otherwise take
+        none, because they must not overtake the save of their term."""
+        if self.hard_state_changed or self.messages or self.hard_state_messages or self.events:
+            return []
+        taken, self.durable_messages = self.durable_messages, []
+        return taken
+
     def take(self, term: Term, vote: NodeId | None, commit_index: Index) -> Ready:
         ready = Ready(
             HardState(term, vote) if self.hard_state_changed else None,

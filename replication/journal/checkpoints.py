@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorumlog.errors import StorageError
+from quorumlog.errors import InvariantViolation, StorageError
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.space_reserve import SpaceReserve
@@ -50,7 +50,6 @@ class Checkpointer:
 
     Attributes:
         holds: the open groups that need the journal, oldest first.
-        last_round_s: when the last round began. The writer of rounds sets it.
         is_retired: the journal takes no more rounds, because it had an error.
     """
 
@@ -72,7 +71,7 @@ class Checkpointer:
             write_back: calls :meth:`JournalFiles.write_back` unless the group is open.
         """
         self.holds: dict[RaftGroupId, _Hold] = {}
-        self.last_round_s = 0.0
+        self._last_write_s = 0.0
         self.is_retired = False
         self._files = files
         self._clock = clock
@@ -90,11 +89,19 @@ class Checkpointer:
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
 
+    def note_write(self, now_s: float) -> None:
+        """A journal write begins, or the journal is created for one."""
+        self._last_write_s = now_s
+
     def hold(
         self, group: RaftGroupId, first_index: Index, checkpoint: Callable[[], Awaitable[None]]
     ) -> None:
-        """``group``, which holds nothing yet, has batches in the round ``first_index``."""
-        self.holds[group] = self._unasked[group] = _Hold(first_index, self.last_round_s, checkpoint)
+        """``group``, which holds nothing yet, has batches in the write ``first_index``."""
+        if group in self.holds:
+            raise InvariantViolation(f"group {group} holds the journal already")
+        self.holds[group] = self._unasked[group] = _Hold(
+            first_index, self._last_write_s, checkpoint
+        )
         self._files.note_entries(group)
 
     def release(self, group: RaftGroupId) -> Index | None:
@@ -137,7 +144,7 @@ class Checkpointer:
         while not self._closing.is_set():
             now_s = self._clock.monotonic_s()
             must_go = self.is_retired or self._reserve.is_low
-            is_unused = now_s - self.last_round_s >= self._checkpoint_s
+            is_unused = now_s - self._last_write_s >= self._checkpoint_s
             if (must_go or is_unused) and self._is_unneeded() and await self._try_to_remove():
                 return
             if self._found and now_s >= self._write_back_at_s:
@@ -180,7 +187,7 @@ class Checkpointer:
         except (StorageError, OSError) as error:
             self.retire(error)
         else:
-            self._files.size_bytes = log.maintenance.size_bytes()
+            self._files.update_size()
 
     async def _try_to_remove(self) -> bool:
         is_removed = await self._remove()

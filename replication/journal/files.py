@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft, Kind
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.journal.anchor import Anchor, JournalPaths
 from quorumlog.log.journal.entries import continuation, draft_of, stranded
@@ -140,9 +140,15 @@ class JournalFiles:
         log = self.log
         if log is None:
             raise InvariantViolation(f"{self._paths.journal} is not prepared")
-        batch = entries.stamp(log.end.next_index, log.end.last_term, 0, 0)
+        batch = entries.stamp(log.next_index, log.last_term, 0, 0)
         log.append([batch])
-        self.size_bytes += HEADER_SIZE + len(batch.body)
+        self.size_bytes += batch.size_bytes
+
+    def update_size(self) -> None:
+        """Follows :meth:`trim` in the event loop, so that it does not race with :meth:`append`."""
+        log = self.log
+        if log is not None:
+            self.size_bytes = log.maintenance.size_bytes()
 
     def keep(self, group: RaftGroupId, first_index: Index, batches: list[Batch]) -> None:
         """``group`` is closed or fenced, and its segments lack ``batches``, which are in the rounds

@@ -8,7 +8,7 @@ If a round fails, nothing is acknowledged, and its members flush their own logs.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -26,18 +26,16 @@ from quorumlog.replication.journal.checkpoints import Checkpointer
 from quorumlog.replication.journal.config import MAX_ROUND_BYTES
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.journal.preallocation import Preallocator
+from quorumlog.replication.persister import Persister
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
-from quorumlog.replication.worklists import Outgoing, Worklists
+from quorumlog.replication.worklists import Worklists
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _ALONE_AFTER_S: Final = 1.0
 """A group flushes its own log if no other one has had batches for this time."""
 _ALONE_AFTER_FLUSHES: Final = 4
 """It also does so if no other one has had batches during this many of its flushes."""
-
-_Members = list[tuple[Replica, list[Outgoing]]]
-"""The groups of a round, each with the messages that wait for it."""
 
 
 @dataclass(slots=True)
@@ -68,12 +66,11 @@ class Journal:
         round_executor: Executor,
         flushes: FlushRunner,
         work: Worklists[Replica],
-        slow_s: float,
         reserve: SpaceReserve,
         write_back: Callable[[RaftGroupId], Awaitable[None]],
     ) -> None:
         """``round_executor`` flushes the rounds, and ``executor`` does the rest. ``write_back``:
-        see :class:`Checkpointer`. ``slow_s`` is ``ReplicationConfig.slow_disk_s``."""
+        see :class:`Checkpointer`."""
         self.lone_group: RaftGroupId | None = None
         self.is_due = False
         self.counts = JournalCounts()
@@ -84,7 +81,6 @@ class Journal:
         self._executor = round_executor
         self._flushes = flushes
         self._worklists = work
-        self._slow_s = slow_s
         self._reserve = reserve
         self._checkpointer = Checkpointer(
             files=files,
@@ -150,10 +146,8 @@ class Journal:
         if replicas and self._writes_alone(replicas, now_s):
             self.lone_group = self._last_group
             apart, replicas = apart + replicas, []
-        slow_from_s = now_s + self._slow_s
         for replica in replicas:
-            replica.persister.is_flushing = True
-            replica.persister.slow_from_s = slow_from_s
+            replica.persister.wait_for_journal(now_s)
         self._waiting += replicas
         if self._work is None and (self._waiting or self._is_rewrite_due):
             apart += self._begin_round(now_s)
@@ -236,9 +230,9 @@ class Journal:
             return []
         if is_usable and files.log is not None and files.is_ready:
             if files.size_bytes < files.limit_bytes:
-                return self._write_round(files.log, now_s)
+                return self._write_waiting(files.log, now_s)
         elif is_usable and self.is_allowed():
-            self._checkpointer.last_round_s = now_s
+            self._checkpointer.note_write(now_s)
             self._run(files.prepare, self._prepared)
             return []
         waiting, self._waiting = self._waiting, []
@@ -250,72 +244,63 @@ class Journal:
             self._files.log.watch_space(self._reserve.note_low)
         self._checkpointer.start()
 
-    def _write_round(self, log: Log, now_s: float) -> list[Replica]:
+    def _write_waiting(self, log: Log, now_s: float) -> list[Replica]:
+        """Write the batches of as many waiting groups as fit. Returns as :func:`_leave_out`."""
         waiting, self._waiting = self._waiting, []
-        checkpointer, limits = self._checkpointer, self._files.config
-        members: _Members = []
-        entries, left_out, size_bytes = [], [], 0
+        entries: dict[Replica, Sequence[Batch]] = {}
+        left_out, size_bytes = [], 0
         for replica in waiting:
-            persister, deferral = replica.persister, replica.log.deferral
             if size_bytes >= MAX_ROUND_BYTES:
                 self._waiting.append(replica)
-            elif (
-                replica.takes_part
-                and not persister.is_saving
-                and (batches := deferral.begin(limits.max_append_bytes, limits.max_deferred_bytes))
-            ):
-                entries.append((replica.group, batches))
-                members.append((replica, persister.messages))
-                persister.messages, persister.needs_next_flush = [], persister.is_checkpoint_due
-                size_bytes += deferral.size_bytes
-                checkpointer.last_round_s = now_s
-                if deferral.needs_space:
-                    self.preallocator.request(deferral)
-                if not persister.is_in_journal:
-                    persister.is_in_journal = True
-                    checkpointer.hold(replica.group, log.next_index, persister.checkpoint)
+                continue
+            may_write = replica.takes_part and not replica.persister.is_saving
+            batches = self._new_batches(replica) if may_write else ()
+            if batches:
+                entries[replica] = batches
+                size_bytes += replica.log.deferral.size_bytes
             else:
                 left_out.append(replica)
-        if members:
-            try:
-                self._files.append(draft_of(entries))
-            except Exception as error:  # work on the executor may have fenced the log
-                self._flushed(log, members, error)
-            else:
-                self._work = self._flushes.run(
-                    log.flush,
-                    partial(self._flushed, log, members),
-                    self._executor,
-                    is_small=log.has_only_appends
-                    and (self._flushes.has_timeout or log.check_from_cache()),
-                    log=self,
-                    # All groups that had batches during the last round share this one.
-                    follows_itself=True,
-                )
-        return _leave_out(left_out) if left_out else []
+        if entries:
+            self._write(log, entries, now_s)
+        return _leave_out(left_out)
 
-    def _flushed(self, log: Log, members: _Members, outcome: Flushed | Exception) -> None:
-        work = self._worklists
+    def _write(self, log: Log, entries: dict[Replica, Sequence[Batch]], now_s: float) -> None:
+        members = _tell(entries, Persister.journal_write_began)
+        self._checkpointer.note_write(now_s)
+        index = log.next_index
+        for replica in members:
+            if replica.group not in self._checkpointer.holds:
+                self._checkpointer.hold(replica.group, index, replica.persister.checkpoint)
+            if replica.log.deferral.needs_space:
+                self.preallocator.request(replica.log.deferral)
+        try:
+            self._files.append(draft_of([(each.group, entries[each]) for each in members]))
+        except Exception as error:  # work on the executor may have fenced the log
+            self._flushed(log, members, error)
+            return
+        self._work = self._flushes.run(
+            log.flush,
+            partial(self._flushed, log, members),
+            self._executor,
+            is_small=log.has_only_appends and (self._flushes.has_timeout or log.check_from_cache()),
+            log=self,
+            # All groups that had batches during the last write share this one.
+            follows_itself=True,
+        )
+
+    def _flushed(self, log: Log, members: list[Replica], outcome: Flushed | Exception) -> None:
         self._work, self.is_due = None, bool(self._waiting) or self._is_rewrite_due
         if isinstance(outcome, Exception):
             self._checkpointer.retire(outcome)
-            for replica, messages in members:
-                replica.persister.messages[:0] = messages
-            work.to_sync |= dict.fromkeys(_leave_out([replica for replica, _ in members]))
+            for replica in _tell(members, Persister.journal_write_failed):
+                self._worklists.to_sync.add(replica)
         else:
             # Only committed segments can be deleted.
             log.advance_commit_floor(outcome.last_index)
             self.counts.rounds += 1
             self.counts.members += len(members)
-            for replica, messages in members:
-                persister = replica.persister
-                persister.is_flushing = persister.has_waiting_leader = False
-                persister.full_in_a_row = 0
-                work.durable.append((replica, replica.log.deferral.confirm(), messages))
-                if replica.failure is not None:
-                    persister.fence()
-        if not work.is_running:
-            work.finish()
+            _tell(members, Persister.journal_write_succeeded)
+        self._worklists.flush_ended()
 
     async def _remove(self) -> bool:
         """Remove the journal unless a round is waiting or running. Returns whether it did."""
@@ -363,14 +348,18 @@ def _find_loss(journal: Log) -> Exception | None:
 
 
 def _leave_out(replicas: list[Replica]) -> list[Replica]:
-    """End the membership of ``replicas``. Returns those that can flush their own logs now. The
-    driver of a group whose term is being saved asks again afterwards."""
-    apart = []
+    """Decline the batches of ``replicas``. Returns those that can flush their own logs now."""
+    return [each for each in _tell(replicas, Persister.journal_declined) if each.can_flush]
+
+
+def _tell(replicas: Iterable[Replica], transition: Callable[[Persister], None]) -> list[Replica]:
+    """Returns the replicas whose persisters have made ``transition``. The others are fenced."""
+    told = []
     for replica in replicas:
-        persister = replica.persister
-        persister.is_flushing = persister.needs_next_flush = False
-        if replica.failure is not None:
-            persister.fence()
-        elif replica.takes_part and not persister.is_saving:
-            apart.append(replica)
-    return apart
+        try:
+            transition(replica.persister)
+        except Exception as error:
+            replica.fail(error)
+        else:
+            told.append(replica)
+    return told

@@ -26,7 +26,7 @@ from quorumlog.log.inspection.find_logs import locks_of
 from quorumlog.log.inspection.journal_check import examine_journal
 from quorumlog.log.inspection.log_report import LogReport
 from quorumlog.log.inspection.repair import RepairReport
-from quorumlog.log.inspection.repair_actions import AcceptLoss
+from quorumlog.log.inspection.repair_actions import AcceptLoss, Action
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.journal.beside_node import is_in_data_directory, is_running
 from quorumlog.log.journal.entries import Entry, continuation, entries_of
@@ -61,17 +61,18 @@ class JournalRepair:
         is_lost = self._is_lost()
         groups = self._replicas() if is_lost else self._marked_replicas()
         readable = self._readable_batches() if groups else {}
-        report = RepairReport(self._paths.groups)
+        actions: list[Action] = []
+        refusals = []
         for group in groups:
             directory = self._directory_of(group)
             try:
                 log = FollowedLog(self._disk, directory, self._clock, self._keys, is_stopped=True)
                 with closing(log):
                     batches = _continuation_of(log.readable(), readable.get(group, ()))
-                    report.actions.append(_action(directory, log.end_offset, batches))
+                    actions.append(_action(directory, log.end_offset, batches))
             except Corrupt as error:
-                report.refusals.append(error.damage)
-        return report
+                refusals.append(error.damage)
+        return RepairReport(self._paths.groups, actions, refusals)
 
     def run(self) -> RepairReport:
         """Carry out the repair. All changes are durable on return. The report has no actions if the
@@ -106,21 +107,20 @@ class JournalRepair:
                 JournalFiles(disk, paths.groups, self._clock, listed, self._keys)
             ) as files:
                 files.load()  # step 1
-        report = RepairReport(paths.groups)
         groups = self._marked_replicas()
         if not groups:
-            return report
+            return RepairReport(paths.groups)
+        actions: list[Action] = []
+        refusals = []
         readable = self._readable_batches()
         for group in groups:
             try:
-                report.actions.append(self._repair(group, readable.get(group, ())))
+                actions.append(self._repair(group, readable.get(group, ())))
             except Corrupt as error:
-                report.refusals.append(error.damage)
-        if disk.exists(paths.damaged):
-            report.kept = paths.damaged
-        if not report.refusals:
-            report.after = LogReport(paths.groups)
-        return report
+                refusals.append(error.damage)
+        kept = paths.damaged if disk.exists(paths.damaged) else ""
+        after = None if refusals else LogReport(paths.groups)
+        return RepairReport(paths.groups, actions, refusals, kept=kept, after=after)
 
     def _repair(self, group: RaftGroupId, readable: Sequence[Batch]) -> AcceptLoss:
         """Steps 2 and 3 for one replica."""

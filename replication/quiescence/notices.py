@@ -89,13 +89,13 @@ class CommitNotices:
         self._protocol = protocol
         self._delay_s = delay_s
         self._work = work
-        self.due: defaultdict[NodeId, dict[Replica, None]] = defaultdict(dict)
+        self._due: defaultdict[NodeId, dict[Replica, None]] = defaultdict(dict)
         """By node: the leaders whose followers there may not know their commit indexes."""
         self._timer: asyncio.TimerHandle | None = None
 
     def committed(self, replicas: Iterable[Replica]) -> None:
         """Plan notices for these quiesced leaders."""
-        due = self.due
+        due = self._due
         for replica in replicas:
             if (leadership := replica.core.leadership) is not None:
                 for peer in leadership.peers:
@@ -105,23 +105,21 @@ class CommitNotices:
 
     def add_to_frames(self) -> None:
         """Add the due notices to the frames that are about to be sent."""
+        if not self._due:
+            return
         for peer, frame in self._work.frames.items():
             notices = []
-            for replica in self.due.pop(peer, ()):
+            for replica in self._due.pop(peer, ()):
                 core = replica.core
                 if core.leadership is None or not core.replicates_quiesced:
                     continue  # an active leader has sent requests to all followers
-                progress = core.leadership.peers.get(peer)
-                if progress is None or progress.is_left_out:
-                    continue
-                if progress.sent_commit_index < core.commit_index:
-                    progress.sent_commit_index = core.commit_index
+                if core.leadership.take_commit_notice(peer, core.commit_index):
                     notices.append((replica.group, core.term, core.commit_index))
             for first in range(0, len(notices), MAX_ENTRIES):
                 number = self._protocol.next_notices(peer)
                 message = Notices(self._incarnation, number, notices[first : first + MAX_ENTRIES])
                 frame.append((NOTICE_GROUP, encode(message)))
-        if not self.due and self._timer is not None:
+        if not self._due and self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
@@ -137,7 +135,7 @@ class CommitNotices:
             replica = self._replicas.get(group)
             if replica is not None and replica.takes_part:
                 replica.core.commit_noticed(term, commit_index)
-                self._work.to_apply[replica] = None
+                self._work.to_apply.add(replica)
 
     def close(self) -> None:
         if self._timer is not None:
@@ -145,6 +143,6 @@ class CommitNotices:
 
     def _send_due(self) -> None:
         self._timer = None
-        for peer in self.due:
+        for peer in self._due:
             self._work.frames.setdefault(peer, [])
         self._work.finish()

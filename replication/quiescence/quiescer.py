@@ -288,15 +288,14 @@ class Quiescer:
         for replica in tuple(self._watched):
             core = replica.core
             del self._watched[replica]
-            if core.leadership is not None and core.leadership.has_asked_in_vain:
-                core.leadership.has_asked_in_vain, has_asked_in_vain = False, True
+            if core.leadership is not None and core.leadership.take_asked_in_vain():
+                has_asked_in_vain = True
             if core.check_progress(now, slack_s, self._patience_s) >= Responses.OVERDUE:
                 replica.driver.schedule_drain()
                 overdue += 1
             if core.has_unfinished_work:
                 self._watched[replica] = None
-                if replica.persister.is_flushing:
-                    replica.driver.check_disk()
+                replica.driver.check_disk()
             if overdue == MAX_OVERDUE_AT_ONCE:
                 break
         if has_asked_in_vain:

@@ -68,7 +68,7 @@ def test_a_follower_keeps_what_agrees_with_a_gap_and_appends_the_rest(seed: int)
         before = sent[0].header.index - 1
         prev_term = Term(leader[before - 1].header.term if before else 0)
         request = AppendRequest(Term(9), Index(before), prev_term, Index(0), sent)
-        response = accept(log, configurations, Index(0), wire.decode(wire.encode(request))).response
+        response, _ = accept(log, configurations, Index(0), wire.decode(wire.encode(request)))
         assert (response.success, response.match_index) == (True, sent[-1].header.last_index)
         # Sometimes a request arrives twice.
         rest = rest[len(sent) * (rng.random() < 0.8) :]

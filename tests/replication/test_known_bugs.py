@@ -17,26 +17,36 @@ from quorumlog.replication.core import (
     raft,
     reads,
 )
-from quorumlog.replication.core.messages import AppendRequest
 from sim.mutant import Edit, Mutant, find_failing_seed
 from sim.mutants import MUTANTS
 from sim.raft.conditions import (
     draw_conditions,
+    draw_diverging_conditions,
     draw_lease_conditions,
     draw_slow_disk_conditions,
 )
 from sim.raft.lockstep import Lockstep
-from sim.raft.memory_log import batches_of
-from sim.raft.script import ScriptedGroup, replay
+from sim.raft.script import replay
 
 SEEDS = 60
+
+
+def _keeps_old_promise(receive):
+    def mutant(self, sender, request, now):
+        is_routine, promised_until = self.is_routine_request(sender, request), self.promised_until
+        receive(self, sender, request, now)
+        if is_routine:
+            self._promised_until = promised_until
+
+    return mutant
+
 
 BUGS_FOR_SCRIPTS = [
     Mutant(
         "a quiesced leader never asks for an overdue response",
-        leadership.Leadership,
-        "_ask_again",
-        Edit("progress.notice_due = self.due = True", "pass"),
+        progress.Progress,
+        "ask_again",
+        Edit("self.request_notice()", "pass"),
     ),
     Mutant(
         "a refusal leaves the leader quiesced",
@@ -48,13 +58,13 @@ BUGS_FOR_SCRIPTS = [
         "a notice commits batches that may differ from the leader's",
         raft.RaftCore,
         "commit_noticed",
-        Edit("if end.last_term == term:", "if True:"),
+        Edit("if self._end.last_term == term:", "if True:"),
     ),
     Mutant(
         "a notice commits batches that have not arrived",
         raft.RaftCore,
         "commit_noticed",
-        Edit("min(commit_index, Index(end.next_index - 1))", "commit_index"),
+        Edit("min(commit_index, self._end.last_index)", "commit_index"),
     ),
     Mutant(
         "a new voter has not caught up",
@@ -130,12 +140,6 @@ BUGS_FOR_SCRIPTS = [
             "request.last_index >= log.last_index",
         ),
     ),
-    Mutant(
-        "the usual request does not renew the promise to the leader",
-        raft.RaftCore,
-        "extend",
-        Edit("self._promised_until = now + self._config.election_timeout_s", "pass"),
-    ),
 ]
 """Bugs that break no guarantee by themselves, or only in conditions that are too rare for random
 groups."""
@@ -145,7 +149,7 @@ BUGS_FOR_RANDOM_GROUPS = [
         "a vote is not persisted",
         raft.RaftCore,
         "_grant_vote",
-        Edit("self.outbox.hard_state_changed = True", "pass"),
+        Edit("self.outbox.request_save()", "pass"),
         within=SEEDS,
     ),
     Mutant(
@@ -168,7 +172,7 @@ BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
         "an acknowledgement leaves before it is durable",
         raft.RaftCore,
-        "_receive_append_request",
+        "receive_request",
         Edit(
             "self.outbox.durable_messages.append((sender, response))",
             "self.outbox.messages.append((sender, response))",
@@ -223,15 +227,15 @@ BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
         "the previous batch's term is not compared",
         follower,
-        "accept",
-        Edit("log.term_at(prev_index) != request.prev_term", "False"),
+        "_has_previous",
+        Edit("log.term_at(prev_index) == request.prev_term", "True"),
         within=SEEDS,
         first_seed=9,
     ),
     Mutant(
         "a conflicting suffix stays",
         follower,
-        "_append_new",
+        "_skip_known",
         Edit("index >= log.start_index and log.term_at(index) != batch.header.term", "False"),
         within=SEEDS,
         first_seed=9,
@@ -242,7 +246,7 @@ BUGS_FOR_RANDOM_GROUPS = [
         "accept",
         Edit(
             "truncated_from = _append_new(",
-            "log.last_index > prev_index and log.truncate(prev_index + 1)\n"
+            "log.last_index > request.prev_index and log.truncate(request.prev_index + 1)\n"
             "    truncated_from = _append_new(",
         ),
         within=SEEDS,
@@ -250,7 +254,7 @@ BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
         "a follower commits what the leader has, not what matched",
         raft.RaftCore,
-        "_receive_append_request",
+        "receive_request",
         Edit(
             "min(request.commit_index, response.match_index)",
             "min(request.commit_index, self._log.last_index)",
@@ -293,8 +297,8 @@ BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
         "what was cut still counts as durable",
         raft.RaftCore,
-        "_receive_append_request",
-        Edit("min(self.durable_index, Index(accepted.truncated_from - 1))", "self.durable_index"),
+        "receive_request",
+        Edit("min(self.durable_index, Index(truncated_from - 1))", "self.durable_index"),
         within=SEEDS,
         first_seed=9,
     ),
@@ -359,15 +363,26 @@ BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
         "an acknowledgement of an earlier term counts",
         raft.RaftCore,
-        "count",
-        Edit("response.term != self.term", "response.term > self.term"),
+        "receive_response",
+        Edit("response.term == self.term", "(response.success or response.term == self.term)"),
         within=SEEDS,
     ),
     Mutant(
-        "the usual acknowledgement leaves before it is durable",
+        "records at the end of the log are accepted after a batch of another term",
+        follower,
+        "_has_previous",
+        Edit(
+            "request.prev_term == end.last_term",
+            "{each.header.kind for each in request.batches} == {Kind.RECORDS}",
+        ),
+        within=SEEDS,
+        shape=lambda _: draw_diverging_conditions,
+    ),
+    Mutant(
+        "a routine request does not renew the promise to the leader",
         raft.RaftCore,
-        "_receive_append_request",
-        Edit("durable_messages.append((sender, usual))", "messages.append((sender, usual))"),
+        "receive_request",
+        _keeps_old_promise,
         within=SEEDS,
     ),
     Mutant(
@@ -408,24 +423,6 @@ def test_random_groups_find(bug: Mutant) -> None:
 @pytest.mark.parametrize("bug", BUGS_FOR_SCRIPTS, ids=lambda bug: bug.name.replace(" ", "-"))
 def test_scripts_detect(bug: Mutant) -> None:
     assert bug.failure_of(_replay_scripts) is not None
-
-
-def test_a_usual_request_after_a_batch_of_another_term_is_detected() -> None:
-    """A leader probes before it sends records, so no group of ours sends such a request."""
-
-    def check() -> None:
-        group = ScriptedGroup()
-        for line in ("group n1 n2 n3", "member n2 term=2 log=1,1", "status"):
-            group.do(line)
-        core = group.nodes["n2"].core
-        core.leader_id = "n1"
-        records = tuple(batches_of([2], start_index=3, start_offset=2))
-        assert core.extend("n1", AppendRequest(2, 2, 2, 0, records), 0.0) is None
-        assert core.extend("n1", AppendRequest(2, 2, 1, 0, records), 0.0).match_index == 3
-
-    check()
-    edit = Edit("or request.prev_term != end.last_term", "")
-    assert Mutant("last term not compared", raft.RaftCore, "extend", edit).failure_of(check)
 
 
 def test_no_bug_shares_its_name_and_so_its_recorded_seed_with_one_of_a_cluster() -> None:

@@ -6,7 +6,12 @@ import sys
 
 import pytest
 
-from sim.raft.conditions import draw_conditions, draw_lease_conditions, draw_slow_disk_conditions
+from sim.raft.conditions import (
+    draw_conditions,
+    draw_diverging_conditions,
+    draw_lease_conditions,
+    draw_slow_disk_conditions,
+)
 from sim.raft.lockstep import FAULTY_S, run_seed
 from sim.raft.quiescing import QuiescingGroup
 from support.thorough import times
@@ -25,6 +30,12 @@ def test_random_groups_stay_safe_and_recover(chunk: int) -> None:
 def test_random_groups_on_slow_disks_stay_safe_and_recover() -> None:
     for seed in range(max(9, SEEDS // 10)):
         run_seed(seed, draw_slow_disk_conditions)
+
+
+@pytest.mark.long
+def test_random_groups_with_diverging_logs_stay_safe_and_recover() -> None:
+    for seed in range(max(9, SEEDS // 10)):
+        run_seed(seed, draw_diverging_conditions)
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from typing import TypeVar, cast
 
 import pytest
 
-from quorumlog.errors import DiskFull, LogFenced
+from quorumlog.errors import DiskFull, InvariantViolation, LogFenced
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
@@ -244,7 +244,7 @@ class Quick:
         self.place.given_to_executor()
         self.place.done_on_executor(0.0, 0.0)
         work = Worklists()
-        work.finish = partial(self.owner.acknowledge, work)
+        work.connect(lambda: None, partial(self.owner.acknowledge, work))
         self.persister = Persister(
             log=self.log,
             hard_state_file=HardStateFile(self.disk, "data/hard-state"),
@@ -426,3 +426,52 @@ async def test_a_full_disk_in_the_loop_holds_messages_back() -> None:
     await asyncio.sleep(0)
     assert (quick.owner.flushed, len(quick.owner.full)) == ([], 1)
     assert quick.persister.full is quick.owner.full[0]
+
+
+TRANSITIONS = {
+    "flush": Persister.flush,
+    "again": Persister.flush_again,
+    "wait": lambda persister: persister.wait_for_journal(0.0),
+    "declined": Persister.journal_declined,
+    "began": Persister.journal_write_began,
+    "succeeded": Persister.journal_write_succeeded,
+    "failed": Persister.journal_write_failed,
+}
+
+
+@pytest.mark.parametrize(
+    ("steps", "allowed"),
+    [
+        ("", "flush wait"),
+        ("flush", "again"),
+        ("wait", "again declined began"),
+        ("wait declined", "flush wait"),
+        ("wait began", "again succeeded failed"),
+        ("wait began failed", "flush wait"),
+        ("wait began succeeded", "flush wait"),
+    ],
+)
+@simulated
+async def test_each_state_of_a_flush_allows_only_its_transitions(steps: str, allowed: str) -> None:
+    made = []
+    for name, transition in TRANSITIONS.items():
+        slow = Quick(limit_s=0.0)
+        slow.append()
+        for step in steps.split():
+            TRANSITIONS[step](slow.persister)
+        with suppress(InvariantViolation):
+            transition(slow.persister)
+            made.append(name)
+    assert made == allowed.split()
+
+
+@simulated
+async def test_no_write_begins_before_the_term_is_saved() -> None:
+    quick = Quick()
+    quick.append()
+    quick.persister.enqueue(state(1), ())
+    with pytest.raises(InvariantViolation, match="before its term"):
+        quick.persister.flush()
+    quick.persister.wait_for_journal(0.0)
+    with pytest.raises(InvariantViolation, match="before its term"):
+        quick.persister.journal_write_began()

@@ -155,11 +155,10 @@ def _commits_uncompared_batches(receive: Any) -> Any:
 
 def _acknowledges_log_end(accept: Any) -> Any:
     def mutant(log: Any, configurations: Any, commit_index: Any, request: Any) -> Any:
-        accepted = accept(log, configurations, commit_index, request)
-        if accepted.response.success:
-            response = replace(accepted.response, match_index=log.last_index)
-            accepted = replace(accepted, response=response)
-        return accepted
+        response, truncated_from = accept(log, configurations, commit_index, request)
+        if response.success:
+            response = replace(response, match_index=log.last_index)
+        return response, truncated_from
 
     return mutant
 
@@ -417,7 +416,7 @@ MUTANTS: Final = (
     Mutant(
         "follower commits uncompared batches",
         RaftCore,
-        "_receive_append_request",
+        "receive_request",
         _commits_uncompared_batches,
         100,
     ),

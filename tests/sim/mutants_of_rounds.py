@@ -6,8 +6,8 @@ from typing import Any, Final
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.writing.deferral import Deferral
 from quorumlog.log.writing.flusher import Flushed
+from quorumlog.replication.core import follower
 from quorumlog.replication.core.leadership import Leadership
-from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.journal import journal as journal_module
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.pipeline import Pipeline
@@ -71,9 +71,9 @@ def _counts_all_that_was_sent(handle_response: Any) -> Any:
 ROUND_MUTANTS: Final = (
     Mutant(
         "a request that does not continue the log is accepted with its round",
-        RaftCore,
-        "extend",
-        Edit("or request.prev_index != end.next_index - 1", ""),
+        follower,
+        "_has_previous",
+        Edit("return False", "return bool(request.batches)"),
         10,
         shape=_with_lost_requests,
     ),
@@ -98,9 +98,8 @@ ROUND_MUTANTS: Final = (
         Pipeline,
         "_sync",
         Edit(
-            "persister.needs_next_flush = True",
-            "persister.needs_next_flush = True; "
-            "work.durable += [(replica, None, persister.messages)]",
+            "persister.flush_again()",
+            "persister.flush_again(); work.durable.append((replica, None, persister.messages))",
         ),
         10,
         shape=_with_rounds,

@@ -10,6 +10,7 @@ import pytest
 
 from quorumlog.api.peers import streams as peers
 from quorumlog.api.peers.frames import join_frame, split_frame
+from quorumlog.api.peers.link import PeerLink
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.errors import DuplicateNode, ProtocolError, WrongCluster
 from quorumlog.types import NodeId, RaftGroupId
@@ -128,11 +129,25 @@ async def test_two_nodes_that_connect_at_the_same_time_use_one_stream(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peers, "_OTHER_NODE_DIALS_S", 0.0)
+    dial, callers, open_calls = GrpcPeers._dial, set(), []
+
+    async def dial_together(self: GrpcPeers, link: PeerLink, address: str) -> None:
+        callers.add(self)
+        await until(lambda: len(callers) == 2, 10)
+        open_calls.append(self)
+        try:
+            await dial(self, link, address)
+        finally:
+            open_calls.remove(self)
+
+    monkeypatch.setattr(GrpcPeers, "_dial", dial_together)
     async with two_peers() as (a, b), asyncio.timeout(10):
         for sender, receiver in ((a, b), (b, a)):
             while receiver.received.empty():
                 sender.transport.send(receiver.node_id, RaftGroupId(7), b"there")
                 await asyncio.sleep(0.01)
+        links = a.transport._links[b.node_id], b.transport._links[a.node_id]
+        await until(lambda: len(open_calls) == 1 and all(link.connected for link in links), 10)
 
 
 async def test_a_node_that_is_no_longer_a_peer_is_not_reconnected() -> None:

@@ -18,6 +18,31 @@ class SafetyError(AssertionError):
     """A safety property of Raft is violated."""
 
 
+class PromiseChecker:
+    """Checks what leases rely on: for an election timeout after a request of a leader, a member
+    ignores all candidates, unless the leader has ordered the election (dissertation §6.4).
+
+    A broken promise causes a stale read only if several timers end at their worst times, so the
+    check of reads alone would rarely find it.
+    """
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._promised_until: dict[tuple[NodeId, int], float] = {}
+
+    def received(self, member: RaftMember, message: Message, term: Term, now: float) -> None:
+        """``member`` was in ``term``, and has handled ``message`` at ``now`` by its own clock."""
+        core, process = member.core, (member.node_id, member.incarnation)
+        if isinstance(message, AppendRequest) and message.term == core.term:
+            self._promised_until[process] = now + self._timeout_s
+            if core.promised_until < self._promised_until[process]:
+                raise SafetyError(f"{member.node_id} accepted a request without a new promise")
+        elif isinstance(message, VoteRequest) and message.term > term and not message.force:
+            is_bound = now < self._promised_until.get(process, 0.0)
+            if is_bound and core.outbox.hard_state_messages:
+                raise SafetyError(f"{member.node_id} answered {message} against its promise")
+
+
 class SafetyChecker:
     def __init__(self, members: dict[NodeId, RaftMember]) -> None:
         self.committed: list[Batch] = []

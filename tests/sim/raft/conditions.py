@@ -37,6 +37,8 @@ class Conditions:
     first."""
     one_link: float = 0.0
     """The share of partitions that affect only the link between the leader and one other member."""
+    sends_each_batch: bool = False
+    """Each batch has its own request, which waits for no response."""
 
 
 def draw_conditions(rng: random.Random) -> Conditions:
@@ -63,6 +65,18 @@ def draw_slow_disk_conditions(rng: random.Random) -> Conditions:
     """Draw conditions in which saving a vote takes one or more election timeouts."""
     conditions = draw_conditions(rng)
     conditions.disk_s = rng.choice((0.05, 0.1, 0.3))
+    return conditions
+
+
+def draw_diverging_conditions(rng: random.Random) -> Conditions:
+    """Draw conditions in which deposed leaders keep a few batches of their own, and the records of
+    a new leader overtake its no-op."""
+    conditions = draw_conditions(rng)
+    conditions.sends_each_batch = True
+    conditions.loss, conditions.slow_share, conditions.latency_s = 0.2, 0.1, 0.005
+    conditions.cut_every_s, conditions.leader_only = 0.1, 1.0
+    conditions.disk_s, conditions.propose_every_s = 0.0002, 0.02
+    conditions.crash_every_s = conditions.change_every_s = conditions.read_every_s = 100.0
     return conditions
 
 

@@ -22,7 +22,7 @@ from quorumlog.replication.core.ready import ReadConfirmed, Ready
 from quorumlog.replication.wire import decode, encode
 from quorumlog.types import Index, NodeId
 from sim.raft import conditions
-from sim.raft.checkers import SafetyChecker, SafetyError
+from sim.raft.checkers import PromiseChecker, SafetyChecker, SafetyError
 from sim.raft.conditions import Conditions, draw_conditions
 from sim.raft.member import RaftMember
 from sim.raft.script import describe
@@ -79,8 +79,16 @@ class Lockstep:
             max_inflight_messages=self._nemesis.choice((1, 3, 256)),
             coalesce_bytes=random.Random(f"coalesce {seed}").choice((0, 200, 64 * 1024)),
         )
+        if self.conditions.sends_each_batch:
+            config = RaftConfig(
+                election_timeout_s=config.election_timeout_s,
+                heartbeat_s=config.heartbeat_s,
+                max_append_bytes=100,
+                coalesce_bytes=0,
+            )
         self.nodes: dict[NodeId, RaftMember] = {}
         self.checker = SafetyChecker(self.nodes)
+        self._promises = PromiseChecker(config.election_timeout_s)
         for node_id in ids:
             self._rates[node_id] = clocks.choice(self.conditions.rates)
             if self.conditions.prefers_first:
@@ -231,7 +239,9 @@ class Lockstep:
     def _deliver(self, sender: NodeId, receiver: NodeId, message: Message) -> None:
         node = self.nodes[receiver]
         if node.alive and (sender, receiver) not in self._cut:
-            node.core.receive(sender, message, self._now_of(node))
+            now, term = self._now_of(node), node.core.term
+            node.core.receive(sender, message, now)
+            self._promises.received(node, message, term, now)
             self._after_input(node)
 
     # -- workload and nemesis ------------------------------------------------------------------
