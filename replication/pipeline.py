@@ -261,9 +261,7 @@ class Pipeline:
         for replica in to_sync:
             persister = replica.persister
             if replica.can_flush:
-                is_alone = replica.group == journal.lone_group and len(to_sync) == 1
-                is_apart = is_alone or not persister.may_use_journal
-                (apart if is_apart else together).append(replica)
+                (together if persister.may_use_journal else apart).append(replica)
             elif persister.is_flushing:
                 persister.flush_again()
         if together or journal.is_due:

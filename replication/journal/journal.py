@@ -12,8 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from math import inf
-from typing import Any, Final
+from typing import Any
 
 from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
@@ -25,17 +24,13 @@ from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.journal.checkpoints import Checkpointer
 from quorumlog.replication.journal.config import MAX_ROUND_BYTES
 from quorumlog.replication.journal.files import JournalFiles
+from quorumlog.replication.journal.lone_writer import LoneWriter
 from quorumlog.replication.journal.preallocation import Preallocator
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.worklists import Worklists
 from quorumlog.types import METADATA_GROUP, RaftGroupId
-
-_ALONE_AFTER_S: Final = 1.0
-"""A group flushes its own log if no other one has had batches for this time."""
-_ALONE_AFTER_FLUSHES: Final = 4
-"""It also does so if no other one has had batches during this many of its flushes."""
 
 
 @dataclass(slots=True)
@@ -52,8 +47,6 @@ class Journal:
     Attributes:
         is_allowed: whether a journal may be created. Release 0.3 would ignore it, so a node of a
             cluster waits for the feature level 0.4.
-        lone_group: the group that has written alone lately. As long as no other one writes, it
-            flushes its own log without asking.
         is_due: :meth:`take` has to be called, even without further groups.
     """
 
@@ -71,7 +64,6 @@ class Journal:
     ) -> None:
         """``round_executor`` flushes the rounds, and ``executor`` does the rest. ``write_back``:
         see :class:`Checkpointer`."""
-        self.lone_group: RaftGroupId | None = None
         self.is_due = False
         self.counts = JournalCounts()
         self.is_allowed: Callable[[], bool] = lambda: True
@@ -97,11 +89,7 @@ class Journal:
         self._work: asyncio.Future[Any] | None = None
         """The flush of a round, a rewrite, or the creation or removal of the journal, on the
         executor."""
-        self._last_group: RaftGroupId | None = None
-        self._last_asked_s = -inf
-        self._other_asked_s = -inf
-        """When a group other than ``_last_group`` last had batches for a round."""
-        self._asked_in_a_row = 0
+        self._lone_writer = LoneWriter()
 
     @property
     def size_bytes(self) -> int:
@@ -136,15 +124,13 @@ class Journal:
         self.is_due = False
         now_s = self._clock.monotonic_s()
         apart: list[Replica] = []
-        self.lone_group = None
-        if self._files.log is None and (
-            len(replicas) != 1 or replicas[0].group != self._last_group
-        ):
+        is_same_writer = len(replicas) == 1 and replicas[0].group == self._lone_writer.group
+        if self._files.log is None and not is_same_writer:
             # Appends that it could not take anyway are no reason to create a journal.
             apart = [each for each in replicas if not self._new_batches(each)]
             replicas = [each for each in replicas if self._new_batches(each)]
-        if replicas and self._writes_alone(replicas, now_s):
-            self.lone_group = self._last_group
+        only_group = replicas[0].group if len(replicas) == 1 else None
+        if replicas and self._lone_writer.note_flush(only_group, now_s):
             apart, replicas = apart + replicas, []
         for replica in replicas:
             replica.persister.wait_for_journal(now_s)
@@ -192,22 +178,6 @@ class Journal:
         await self.preallocator.close()
         await self._checkpointer.finish()
         self._files.close()
-
-    def _writes_alone(self, replicas: list[Replica], now_s: float) -> bool:
-        """Such a group flushes its own log, because it is one flush either way, and the batches are
-        written only once."""
-        group = replicas[0].group if len(replicas) == 1 else None
-        if group is None:
-            self._other_asked_s, self._asked_in_a_row = now_s, 0
-        elif group == self._last_group:
-            self._asked_in_a_row += 1
-        else:
-            self._other_asked_s, self._asked_in_a_row = self._last_asked_s, 1
-        self._last_group, self._last_asked_s = group, now_s
-        return (
-            self._asked_in_a_row > _ALONE_AFTER_FLUSHES
-            or now_s - self._other_asked_s > _ALONE_AFTER_S
-        )
 
     def _new_batches(self, replica: Replica) -> Sequence[Batch]:
         limits = self._files.config

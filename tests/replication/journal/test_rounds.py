@@ -13,6 +13,7 @@ from quorumlog.log.segments.paths import first_indexes_of
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.types import RaftGroupId
 from sim.disk import SimFile
+from sim.executor import ExecutorSpeed
 from sim.storage.shapes import RING
 from support.journal_nodes import PATHS, Node, RecordingDisk, three_nodes
 from support.replica_cluster import draft
@@ -103,6 +104,21 @@ async def test_a_group_that_writes_alone_flushes_its_own_log():
     node.disk.synced.clear()
     await node.write([1])
     assert [path.split("/")[:2] for path in node.disk.synced] == [["groups", "1"]]
+
+
+@simulated
+async def test_groups_that_write_one_after_the_other_share_the_syncs_of_a_slow_disk():
+    node = Node(groups=10)
+    await node.start()
+    await node.write_together()
+    node.host.executor.speed = ExecutorSpeed(0.02, 0.02)
+    node.disk.synced.clear()
+    outcomes = []
+    for group in node.groups:
+        outcomes.append(node.replica(group).propose(draft(b"x")))
+        await asyncio.sleep(0.0001)
+    await asyncio.gather(*outcomes)
+    assert len(node.disk.synced) == journal_syncs(node) == 2
 
 
 @pytest.mark.parametrize("case", ["level", "alone", "interval", "no journal", "other keys"])
