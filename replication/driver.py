@@ -1,6 +1,6 @@
 """Handles what the pipeline leaves to a single Raft group: the outputs of its core, and its timer.
 
-Inputs go to the core at once. Its outputs are taken once per round (``drain``). A message that
+Inputs go to the core at once. Its outputs are taken once per pass (``drain``). A message that
 depends on durable data is sent after the save or the flush of that data.
 """
 
@@ -122,7 +122,7 @@ class CoreDriver:
         """A deadline of a follower that this process met too late. It was postponed once."""
 
     def schedule_drain(self) -> None:
-        """Handle the outputs of the core in the next round."""
+        """Handle the outputs of the core in the next pass."""
         self._work.to_drive.add(self._replica)
         self._work.wake()
 

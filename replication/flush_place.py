@@ -7,7 +7,7 @@ a thread makes its system calls, and the loop waits for that thread for a few mi
 After that, the flush continues in the background.
 
 Only a *small* flush may run in the event loop: it has at most 32 KiB to write and nothing else to
-do. That must be a single batch, unless the Raft group has no other member. A round of the journal
+do. That must be a single batch, unless the Raft group has no other member. A journal write
 is small too, unless it begins a file. Small flushes on the executor are measured, so they return to
 the event loop when the disk is fast again.
 """

@@ -182,17 +182,17 @@ class GroupHost:
         )
         """Handles a full disk."""
         self.flush_place = FlushPlace(self._config.loop_flush_s)
-        round_executor = hard_state_executor or executor
+        flush_executor = hard_state_executor or executor
         threads = None
         # Without a network, no other node could take over from a disk that hangs.
-        if not self._config.is_alone and isinstance(round_executor, FlushThreads):
-            threads = round_executor
+        if not self._config.is_alone and isinstance(flush_executor, FlushThreads):
+            threads = flush_executor
         flushes = FlushRunner(self.flush_place, self.disk_monitor.latency, clock, threads)
         self.journal = Journal(
             files=self._files.journal,
             clock=clock,
             executor=executor,
-            round_executor=round_executor,
+            flush_executor=flush_executor,
             flushes=flushes,
             work=work,
             reserve=self.space.reserve,

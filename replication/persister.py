@@ -71,7 +71,7 @@ class WriteListener(Protocol):
 
 class Persister:
     """The writer of one replica. It runs at most one save of term and vote at a time, and at most
-    one flush of the log or one round of the journal.
+    one flush of the log or one journal write.
 
     A save does not wait for a flush, because a slow disk would delay votes by seconds. A flush
     waits for a save, so that no batch is on disk before its term.

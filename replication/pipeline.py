@@ -1,7 +1,7 @@
 """The write path of a node: a few stages, each of which takes all Raft groups that have work.
 
-A *round* is one run of the stages. It takes the inputs of a turn of the event loop, or all that
-arrived while the last flush ran. So under load the rounds grow, and their number does not.
+A *pass* is one run of the stages. It takes the inputs of a turn of the event loop, or all that
+arrived while the last flush ran. So under load the passes grow, and their number does not.
 
 =============  ==============================================================================
 stage          what it does
@@ -78,7 +78,7 @@ class _MessageByMessage:
 
 class Pipeline:
     """The stages of one node. Called in its event loop. An exception fences the replica that it
-    concerns, and the round continues with the others."""
+    concerns, and the pass continues with the others."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class Pipeline:
         self._commit_timer = commit_timer
         self._receive_other = receive_other
         self._is_sync_late = False
-        """The last round has left its flush to this one."""
+        """The last pass has left its flush to this one."""
         work.connect(self._until_flush, self._after_flush)
         self._transport.on_frame(self._receive)
 

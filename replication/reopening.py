@@ -73,7 +73,7 @@ class Reopener:
                 except (StorageError, OSError) as error:
                     if isinstance(error, StorageError) and not error.retryable:
                         # Only an operator can help, by repairing or restoring the log.
-                        backoff.delay_s = _MAX_RETRY_S
+                        backoff = Backoff(_MAX_RETRY_S, _MAX_RETRY_S)
                     if self.failed.get(group) != str(error):
                         is_final = backoff.delay_s == _MAX_RETRY_S
                         event = "group_stays_closed" if is_final else "group_not_reopened"

@@ -8,10 +8,10 @@ type  message         fields
 ====  ==============  ===========================================================================
 1     VoteRequest     term u64, last_index u64, last_term u64, pre u8, force u8
 2     VoteResponse    term u64, granted u8, pre u8
-3     AppendRequest   term u64, prev_index u64, prev_term u64, commit_index u64, round u64, then
-                      batches
+3     AppendRequest   term u64, prev_index u64, prev_term u64, commit_index u64, read_round u64,
+                      then batches
 4     AppendResponse  term u64, success u8, match_index u64, rejected_index u64, conflict_index
-                      u64, conflict_term u64, round u64
+                      u64, conflict_term u64, read_round u64
 5     TimeoutNow      term u64
 6     VoteResponse    as type 2, for a weak vote. Releases before 0.6 drop it, so they never count
                       it in full
@@ -67,7 +67,7 @@ def encode(message: Message) -> bytes:
             message.prev_index,
             message.prev_term,
             message.commit_index,
-            message.round,
+            message.read_round,
         )
         parts: list[Buffer] = [fields]
         for batch in message.batches:
@@ -82,7 +82,7 @@ def encode(message: Message) -> bytes:
             message.rejected_index,
             message.conflict_index,
             message.conflict_term,
-            message.round,
+            message.read_round,
         )
     if isinstance(message, VoteRequest):
         return _VOTE_REQUEST_FIELDS.pack(
@@ -130,7 +130,7 @@ def decode(payload: Buffer) -> Message:
         raise ProtocolError(
             f"an AppendRequest must have at least {fields.size} bytes, not {len(payload)}"
         )
-    _, leader_term, prev_index, prev_term, commit_index, round_number = fields.unpack_from(payload)
+    _, leader_term, prev_index, prev_term, commit_index, read_round = fields.unpack_from(payload)
     batches = tuple(decode_batches(payload, fields.size))
     index, term = prev_index, prev_term
     # The request does not have the offset and the time of the previous batch.
@@ -151,4 +151,4 @@ def decode(payload: Buffer) -> Message:
         offset, timestamp_ms = offset + header.record_count, header.timestamp_ms
     if term > leader_term:
         raise ProtocolError(f"batch {index} has term {term}, but its leader has term {leader_term}")
-    return AppendRequest(leader_term, prev_index, prev_term, commit_index, batches, round_number)
+    return AppendRequest(leader_term, prev_index, prev_term, commit_index, batches, read_round)

@@ -2,7 +2,7 @@
 
 The journal of the directory ``groups`` is the directory ``groups.journal``. The anchor is inside
 ``groups``, so that a copy of the groups without their journal still has it. It is written before
-the first round (``entries.py``), and exists until the journal is removed.
+the first write (``entries.py``), and exists until the journal is removed.
 
 ``groups/journal.anchor``, little-endian, replaced atomically:
 
@@ -12,7 +12,7 @@ offset  size  field        meaning
 0       4     magic        ``QLJ``, 1
 4       4     crc          CRC-32C of everything from byte 8 on
 8       8     term         the term of all batches of this journal, which tells it from others
-16      8     first_index  the rounds from this index on are needed
+16      8     first_index  the writes from this index on are needed
 24      8     last_index   the journal reaches at least this index
 32      16n   void         pairs of a group and an index: the entries of the group through this
                            index belong to a log that was deleted or replaced

@@ -1,8 +1,8 @@
 """The entries of a journal as bytes, and which of them continue a log.
 
-The journal is a log. Each of its COMMAND batches is one *round*: the batches of several Raft groups
-that one flush made durable. The body is the version, 1, in one byte, and then the *entries*.
-Little-endian:
+The journal is a log. Each of its COMMAND batches is one *journal write*: the batches of several
+Raft groups that one flush made durable. The body is the version, 1, in one byte, and then the
+*entries*. Little-endian:
 
 ======  ====  =====  ===================================
 offset  size  field  meaning
@@ -35,7 +35,7 @@ class Entry(NamedTuple):
 
 
 def draft_of(entries: Iterable[tuple[RaftGroupId, Iterable[Batch]]]) -> Draft:
-    """The round with these batches of these groups."""
+    """The write with these batches of these groups."""
     parts: list[Buffer] = [_VERSION]
     for group, batches in entries:
         number = _GROUP.pack(group)
@@ -45,15 +45,15 @@ def draft_of(entries: Iterable[tuple[RaftGroupId, Iterable[Batch]]]) -> Draft:
 
 
 def entries_of(body: Buffer) -> Iterator[Entry]:
-    """The entries in the body of a round. Their batches are views of it.
+    """The entries in the body of a write. Their batches are views of it.
 
     Raises:
         ProtocolError: an entry is damaged or incomplete.
-        StorageError: a later release has written the round.
+        StorageError: a later release has written it.
     """
     view = memoryview(body)
     if not view:
-        raise ProtocolError("a round of the journal must not be empty")
+        raise ProtocolError("a journal write must not be empty")
     if view[0] != _VERSION[0]:
         raise StorageError(
             f"the journal has the format version {view[0]}, and this release reads only "

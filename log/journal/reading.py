@@ -42,7 +42,7 @@ class JournalContents:
 
 
 class JournalEnd(NamedTuple):
-    """The term of a journal, which tells it from others, and the index of its last round."""
+    """The term of a journal, which tells it from others, and the index of its last write."""
 
     term: Term
     last_index: Index

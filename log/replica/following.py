@@ -1,6 +1,6 @@
 """Follows the journal of a node, for a program that follows one of its replicas.
 
-The journal is a log itself, so a second :class:`FollowedLog` reads its new rounds. The batches of
+The journal is a log itself, so a second :class:`FollowedLog` reads its new writes. The batches of
 the replica stay in memory until its segment has them.
 """
 
@@ -68,11 +68,11 @@ class JournalFollower:
         self._term: Term | None = None
         """The term of the journal that was read last, which tells it from the next one."""
         self._is_first_read = True
-        self._next_round = 0
+        self._next_index = 0
         self._batches: dict[tuple[Term, Index], Batch] = {}
 
     def refresh(self) -> bool:
-        """Read the new rounds, and return whether they have batches of the replica.
+        """Read the new writes, and return whether they have batches of the replica.
 
         Raises:
             UnusableDirectory: the journal is missing.
@@ -80,7 +80,7 @@ class JournalFollower:
             Corrupt, KeyMissing, WrongKey, StorageError, OSError
         """
         count = len(self._batches)
-        retry_while_changing(self._disk, self._paths.groups, self._read_new_rounds)
+        retry_while_changing(self._disk, self._paths.groups, self._read_new_writes)
         self._is_first_read = False
         return len(self._batches) > count
 
@@ -102,7 +102,7 @@ class JournalFollower:
             self._journal.close()
             self._journal = None
 
-    def _read_new_rounds(self) -> None:
+    def _read_new_writes(self) -> None:
         if not has_journal(self._disk, self._paths.groups):
             self.close()
             return
@@ -110,7 +110,7 @@ class JournalFollower:
         if anchor is None or anchor.term != self._term:
             self.close()
             self._term = None if anchor is None else anchor.term
-            self._next_round = 0
+            self._next_index = 0
         try:
             if self._journal is None:
                 # Any later journal was made by a running node.
@@ -132,23 +132,23 @@ class JournalFollower:
             raise
 
     def _check_matches(self, journal: FollowedLog, anchor: Anchor) -> None:
-        """Raise IncompleteLog if the journal lacks rounds that ``anchor`` names."""
+        """Raise IncompleteLog if the journal lacks writes that ``anchor`` names."""
         log = journal.readable()
         if not anchor.matches(log.last_term, log.start_index, log.last_index):
             # That proves nothing yet: the mark may lag, or the node may have replaced the anchor.
             check_journal(self._disk, self._paths.groups)
 
     def _take_batches(self, journal: FollowedLog, anchor: Anchor | None) -> None:
-        first_round = max(self._next_round, journal.readable().start_index)
+        first_index = max(self._next_index, journal.readable().start_index)
         if anchor is not None:
-            first_round = max(first_round, anchor.first_index, anchor.void.get(self._group, 0) + 1)
-        for rounds in journal.stream(first_round):
-            for each in rounds:
+            first_index = max(first_index, anchor.first_index, anchor.void.get(self._group, 0) + 1)
+        for writes in journal.stream(first_index):
+            for each in writes:
                 if each.header.kind is Kind.COMMAND:
-                    self._take_round(each)
-                self._next_round = each.header.next_index
+                    self._take_write(each)
+                self._next_index = each.header.next_index
 
-    def _take_round(self, found: Batch) -> None:
+    def _take_write(self, found: Batch) -> None:
         try:
             for group, batch in entries_of(found.body):
                 if group == self._group:

@@ -85,7 +85,7 @@ class JournalReading:
         ) from error
 
     def _is_written(self, end: JournalEnd) -> bool:
-        """Whether the node needs none of the rounds through ``end`` any more."""
+        """Whether the node needs none of the writes through ``end`` any more."""
         if not has_journal(self._disk, self._paths.groups):
             return True
         anchor = load_anchor(self._disk, self._paths)

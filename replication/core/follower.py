@@ -30,7 +30,7 @@ def accept(
         return _refusal(log, commit_index, request), None
     truncated_from = _append_new(log, configurations, commit_index, request.batches)
     # The request says nothing about batches after its last one.
-    response = AppendResponse(request.term, True, request.last_index, round=request.round)
+    response = AppendResponse(request.term, True, request.last_index, read_round=request.read_round)
     return response, truncated_from
 
 
@@ -67,7 +67,7 @@ def _refusal(log: RaftLog, commit_index: Index, request: AppendRequest) -> Appen
         rejected_index=prev_index,
         conflict_index=hint,
         conflict_term=log.term_at(hint),
-        round=request.round,
+        read_round=request.read_round,
     )
 
 

@@ -7,8 +7,8 @@ follower.
 Four terms occur here. The *no-op* is the empty batch with which a leader begins its term. A leader
 *probes* a follower with empty requests while it does not know where their logs agree. A *notice* is
 a request that is sent even without batches, as a heartbeat or to tell the commit index. Requests
-carry the number of a *round*, which responses repeat, so the leader knows how recently a majority
-has followed it.
+carry the number of a *read round*, which responses repeat, so the leader knows how recently a
+majority has followed it.
 """
 
 from collections.abc import Collection, Sequence
@@ -176,7 +176,7 @@ class Leadership:
         self.is_changing_members = False
 
     def tick(self, now: float) -> None:
-        """End a transfer that has taken too long, and begin a round of heartbeats if one is due."""
+        """End a transfer that has taken too long, and send heartbeats if they are due."""
         if self.transfer is not None and now >= self.transfer.deadline:
             self.transfer = None
         if now >= self._heartbeat_at:
@@ -210,14 +210,14 @@ class Leadership:
         """Handle a response of this term. Responses of removed nodes are ignored.
 
         Raises:
-            InvariantViolation: the peer claims a batch or a round that this leader does not have.
+            InvariantViolation: the peer claims a batch or a read round that does not exist.
         """
         progress = self.peers.get(peer)
         if progress is None:
             return
         was_asked = progress.responded(now)
-        if response.round > progress.confirmed_round:
-            self._note_round(peer, progress, response.round)
+        if response.read_round > progress.confirmed_round:
+            self._note_round(peer, progress, response.read_round)
         last_index = self._end.last_index
         # A refusal shows a lost request, and a higher index a lost response.
         if was_asked and response.success and response.match_index <= progress.match_index:
@@ -241,7 +241,7 @@ class Leadership:
         transfer = self.transfer
         if transfer is not None and transfer.target == peer:
             self.due = True
-            if transfer.sent_in_round is not None and response.round > transfer.sent_in_round:
+            if transfer.sent_in_round is not None and response.read_round > transfer.sent_in_round:
                 # The target still follows: TimeoutNow was lost or not obeyed.
                 self.transfer = None
 

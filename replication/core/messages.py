@@ -61,8 +61,8 @@ class AppendRequest:
     prev_term: Term
     commit_index: Index
     batches: tuple[Batch, ...] = ()
-    round: int = 0
-    """The newest round of the leader, from 1."""
+    read_round: int = 0
+    """The newest read round of the leader, from 1."""
 
     @property
     def last_index(self) -> Index:
@@ -87,8 +87,8 @@ class AppendResponse:
     rejected_index: Index = _NO_INDEX
     conflict_index: Index = _NO_INDEX
     conflict_term: Term = _NO_TERM
-    round: int = 0
-    """The round of the request; 0 in a response to a leader of an older term."""
+    read_round: int = 0
+    """The read round of the request; 0 in a response to a leader of an older term."""
 
 
 @dataclass(frozen=True, slots=True)

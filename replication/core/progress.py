@@ -55,7 +55,7 @@ class Progress:
         self.last_contact_at = now
         """When the follower last responded in this term, seconds."""
         self.confirmed_round = 0
-        """The newest round that the follower has answered."""
+        """The newest read round that the follower has answered."""
         self.confirmed_at = float("-inf")
         """When that round was opened, seconds."""
         self.notice_due = probing
@@ -248,7 +248,7 @@ class Transfer:
     deadline: float
     """When this leader gives up the transfer and continues to lead."""
     sent_in_round: int | None = None
-    """The round in which TimeoutNow was sent; None: it was not sent yet."""
+    """The read round in which TimeoutNow was sent; None: it was not sent yet."""
 
     def order_sent(self, read_round: int) -> None:
         if self.sent_in_round is not None:

@@ -775,7 +775,7 @@ class RaftCore:
         The logs are equal through the index that ``response`` covers, so also through any earlier
         one.
         """
-        known = AppendResponse(self.term, True, self.durable_index, round=response.round)
+        known = AppendResponse(self.term, True, self.durable_index, read_round=response.read_round)
         self.outbox.hard_state_messages.append((sender, known))
 
     def _is_response_overdue(self, now: float) -> bool:
@@ -884,7 +884,7 @@ class RaftCore:
     # the driver reports failed nodes here. Batches and reads continue, if the nodes of all members
     # can do that. Anything unusual, such as a refusal or a vote, unquiesces the member. Only
     # `commit_noticed` concerns safety. All else influences timing, so an error in it can cost only
-    # liveness. Quiescence does not extend a lease either: only responses to rounds do.
+    # liveness. Quiescence does not extend a lease either: only responses to read rounds do.
 
     def quiesce_leader(
         self, failed: Collection[NodeId], now: float, *, replicates: bool = False
@@ -973,8 +973,8 @@ class RaftCore:
         return responses
 
     def extend_lease(self, now: float) -> None:
-        """A quiesced leader has answered a read by its lease. Begin a round if a heartbeat would
-        have done so by now, so that frequent reads never wait for one."""
+        """A quiesced leader has answered a read by its lease. Begin a read round if a heartbeat
+        would have done so by now, so that frequent reads never wait for one."""
         leadership = self.leadership
         if leadership is None or not leadership.has_peers:
             return

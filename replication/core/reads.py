@@ -1,9 +1,10 @@
-"""Linearizable reads: a round or the lease confirms them (§8; dissertation §6.4).
+"""Linearizable reads: a read round or the lease confirms them (§8; dissertation §6.4).
 
-A *round* is a number in every AppendRequest that the response returns. A response to round ``r``
-means that at some time after ``r`` was opened, its sender knew no newer leader. Responses of a
-majority mean that no other leader was elected before ``r`` was opened. So the commit index of this
-leader at that time was not behind that of any other member, if the no-op of its term was committed.
+A *read round* is a number in every AppendRequest that the response returns. A response to round
+``r`` means that at some time after ``r`` was opened, its sender knew no newer leader. Responses of
+a majority mean that no other leader was elected before ``r`` was opened. So the commit index of
+this leader at that time was not behind that of any other member, if the no-op of its term was
+committed.
 
 The *lease* confirms reads without a round trip. A member that accepts a request of a leader grants
 no vote for an election timeout E of its own clock, even after a restart. So no other leader was
@@ -40,7 +41,7 @@ class _Read:
 
 
 class Reads:
-    """The rounds of one leader in one term, and the reads that wait for them."""
+    """The read rounds of one leader in one term, and the reads that wait for them."""
 
     def __init__(self, now: float, *, keep_s: float, max_waiting: int) -> None:
         """``keep_s``: for how long after it was opened a round can extend the lease."""

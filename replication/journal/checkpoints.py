@@ -1,6 +1,6 @@
 """Moves batches from the journal to their segments in the background, and so keeps it small.
 
-An open group with batches that only the journal has on disk *holds* the rounds from its first such
+An open group with batches that only the journal has on disk *holds* the writes from its first such
 batch on. Any flush of its own log releases them. A *checkpoint* is such a flush that is made for
 this purpose. Checkpoints run one at a time with pauses, the oldest hold first, so a thousand groups
 take few of the disk's operations. If they cannot keep up, the journal reaches its limit, and the
@@ -37,7 +37,7 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """A group needs the rounds from ``first_index`` on. ``checkpoint`` flushes its log."""
+    """A group needs the writes from ``first_index`` on. ``checkpoint`` flushes its log."""
 
     first_index: Index
     since_s: float
@@ -50,7 +50,7 @@ class Checkpointer:
 
     Attributes:
         holds: the open groups that need the journal, oldest first.
-        is_retired: the journal takes no more rounds, because it had an error.
+        is_retired: the journal takes no more writes, because it had an error.
     """
 
     def __init__(
@@ -66,8 +66,8 @@ class Checkpointer:
     ) -> None:
         """
         Args:
-            remove: removes the journal unless a round is in progress, and returns whether it did.
-            rewrite: has :meth:`JournalFiles.rewrite` called before the next round.
+            remove: removes the journal unless a write is in progress, and returns whether it did.
+            rewrite: has :meth:`JournalFiles.rewrite` called before the next write.
             write_back: calls :meth:`JournalFiles.write_back` unless the group is open.
         """
         self.holds: dict[RaftGroupId, _Hold] = {}
@@ -105,7 +105,7 @@ class Checkpointer:
         self._files.note_entries(group)
 
     def release(self, group: RaftGroupId) -> Index | None:
-        """End the hold of ``group``. Returns its first round, or None if it had none."""
+        """End the hold of ``group``. Returns its first write, or None if it had none."""
         self._unasked.pop(group, None)
         hold = self.holds.pop(group, None)
         return None if hold is None else hold.first_index

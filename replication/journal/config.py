@@ -5,11 +5,11 @@ from typing import Final
 
 from quorumlog.errors import ConfigError
 
-MAX_ROUND_BYTES: Final = 1024 * 1024
-"""A round takes no further Raft group once it has this size. The others wait for the next one."""
+MAX_WRITE_BYTES: Final = 1024 * 1024
+"""A write takes no further Raft group once it has this size. The others wait for the next one."""
 
 _MAX_APPEND_BYTES: Final = 1024 * 1024
-"""With this much more than ``MAX_ROUND_BYTES``, a round still fits into one batch."""
+"""With this much more than ``MAX_WRITE_BYTES``, a write still fits into one batch."""
 
 
 @dataclass(frozen=True, slots=True)

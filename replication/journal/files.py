@@ -45,7 +45,7 @@ from quorumlog.replication.catch_up.resync import (
     write_marker,
 )
 from quorumlog.replication.group_list import GroupList, groups_in
-from quorumlog.replication.journal.config import MAX_ROUND_BYTES, JournalConfig
+from quorumlog.replication.journal.config import MAX_WRITE_BYTES, JournalConfig
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 _SEGMENTS: Final = 8
 """A full journal has this many segments."""
 _CHECKPOINTS_PER_SEGMENT: Final = 3
-"""A segment takes rounds for this many times ``checkpoint_s``. So a journal with little traffic
+"""A segment takes writes for this many times ``checkpoint_s``. So a journal with little traffic
 does not keep records for long after their topic has deleted them."""
 _FREE_SPACE_PART: Final = 4
 """A journal takes at most the free disk space divided by this number."""
@@ -70,7 +70,7 @@ _log = get_logger(__name__)
 
 @dataclass(slots=True)
 class _Kept:
-    """The batches of a group that is closed or fenced. They are in the rounds from ``first_index``
+    """The batches of a group that is closed or fenced. They are in the writes from ``first_index``
     on."""
 
     first_index: Index
@@ -128,15 +128,15 @@ class JournalFiles:
 
     @property
     def is_ready(self) -> bool:
-        """Whether rounds may be appended to ``log``. Otherwise :meth:`prepare` comes first."""
+        """Whether writes may be appended to ``log``. Otherwise :meth:`prepare` comes first."""
         return self._anchor is not None
 
     def note_entries(self, group: RaftGroupId) -> None:
-        """A round with batches of ``group`` is about to be appended."""
+        """A write with batches of ``group`` is about to be appended."""
         self._with_entries.add(group)
 
     def append(self, entries: Draft) -> None:
-        """Append a round. It is durable after the next flush of ``log``."""
+        """Append a write. It is durable after the next flush of ``log``."""
         log = self.log
         if log is None:
             raise InvariantViolation(f"{self._paths.journal} is not prepared")
@@ -151,7 +151,7 @@ class JournalFiles:
             self.size_bytes = log.maintenance.size_bytes()
 
     def keep(self, group: RaftGroupId, first_index: Index, batches: list[Batch]) -> None:
-        """``group`` is closed or fenced, and its segments lack ``batches``, which are in the rounds
+        """``group`` is closed or fenced, and its segments lack ``batches``, which are in the writes
         from ``first_index`` on."""
         self._kept[group] = _Kept(first_index, batches, sum(each.size_bytes for each in batches))
 
@@ -173,7 +173,7 @@ class JournalFiles:
         return sorted(self._kept.copy())
 
     def first_kept_index(self) -> Index | None:
-        """The first round that these groups need, or None."""
+        """The first write that these groups need, or None."""
         return min((kept.first_index for kept in self._kept.copy().values()), default=None)
 
     def needs_rewrite(self) -> bool:
@@ -279,10 +279,10 @@ class JournalFiles:
             log.abandon()
 
     def rewrite(self) -> None:
-        """Append the kept batches again, durably, if that is needed. No round may be in progress.
+        """Append the kept batches again, durably, if that is needed. No write may be in progress.
 
         Raises:
-            StorageError: they still need their earlier rounds.
+            StorageError: they still need their earlier writes.
         """
         with self._lock:
             log = self.log
@@ -293,7 +293,7 @@ class JournalFiles:
             size_bytes = 0
             for group, kept in all_kept.items():
                 for batch in kept.batches:
-                    if size_bytes >= MAX_ROUND_BYTES:
+                    if size_bytes >= MAX_WRITE_BYTES:
                         self.append(draft_of(entries))
                         entries, size_bytes = [], 0
                     entries.append((group, [batch]))
@@ -304,7 +304,7 @@ class JournalFiles:
                 kept.first_index = first_index
 
     def trim(self, first_needed: Index) -> None:
-        """Delete the segments before the round ``first_needed``. Raises StorageError, OSError."""
+        """Delete the segments before the write ``first_needed``. Raises StorageError, OSError."""
         with self._lock:
             log, anchor = self.log, self._anchor
             if log is None or anchor is None:
@@ -336,7 +336,7 @@ class JournalFiles:
             self.size_bytes = 0
 
     def close(self) -> None:
-        """Close the files. All rounds that were confirmed are durable already."""
+        """Close the files. All writes that were confirmed are durable already."""
         if self.log is not None:
             self.log.abandon()
 

@@ -1,10 +1,10 @@
-"""Makes the new batches of many Raft groups durable together, in *rounds*.
+"""Makes the new batches of many Raft groups durable together, in one *journal write*.
 
-The pipeline hands over the groups that have batches to flush. A round begins at once, or when the
+The pipeline hands over the groups that have batches to flush. A write begins at once, or when the
 one before has ended. It takes the new batches of all its *members*, appends them to the journal as
 one batch, flushes that, and hands the members back to the pipeline.
 
-If a round fails, nothing is acknowledged, and its members flush their own logs.
+If a write fails, nothing is acknowledged, and its members flush their own logs.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from quorumlog.log.log import Flushed, Log
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.journal.checkpoints import Checkpointer
-from quorumlog.replication.journal.config import MAX_ROUND_BYTES
+from quorumlog.replication.journal.config import MAX_WRITE_BYTES
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.journal.lone_writer import LoneWriter
 from quorumlog.replication.journal.preallocation import Preallocator
@@ -35,9 +35,9 @@ from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 @dataclass(slots=True)
 class JournalCounts:
-    """The successful rounds of a journal, and the sum of their members."""
+    """The successful journal writes, and the sum of their members."""
 
-    rounds: int = 0
+    writes: int = 0
     members: int = 0
 
 
@@ -56,13 +56,13 @@ class Journal:
         files: JournalFiles,
         clock: Clock,
         executor: Executor,
-        round_executor: Executor,
+        flush_executor: Executor,
         flushes: FlushRunner,
         work: Worklists[Replica],
         reserve: SpaceReserve,
         write_back: Callable[[RaftGroupId], Awaitable[None]],
     ) -> None:
-        """``round_executor`` flushes the rounds, and ``executor`` does the rest. ``write_back``:
+        """``flush_executor`` flushes the writes, and ``executor`` does the rest. ``write_back``:
         see :class:`Checkpointer`."""
         self.is_due = False
         self.counts = JournalCounts()
@@ -70,7 +70,7 @@ class Journal:
         self.preallocator = Preallocator(executor)
         self._files = files
         self._clock = clock
-        self._executor = round_executor
+        self._executor = flush_executor
         self._flushes = flushes
         self._worklists = work
         self._reserve = reserve
@@ -84,10 +84,10 @@ class Journal:
             write_back=write_back,
         )
         self._waiting: list[Replica] = []
-        """The members of the next round."""
+        """The members of the next write."""
         self._is_rewrite_due = False
         self._work: asyncio.Future[Any] | None = None
-        """The flush of a round, a rewrite, or the creation or removal of the journal, on the
+        """The flush of a write, a rewrite, or the creation or removal of the journal, on the
         executor."""
         self._lone_writer = LoneWriter()
 
@@ -116,7 +116,7 @@ class Journal:
             self._checkpointer.start()
 
     def take(self, replicas: list[Replica]) -> list[Replica]:
-        """Add ``replicas`` to the next round, and begin it if the last one has ended.
+        """Add ``replicas`` to the next write, and begin it if the last one has ended.
 
         Returns:
             The groups that have to flush their own logs now. They may be of earlier calls.
@@ -136,11 +136,11 @@ class Journal:
             replica.persister.wait_for_journal(now_s)
         self._waiting += replicas
         if self._work is None and (self._waiting or self._is_rewrite_due):
-            apart += self._begin_round(now_s)
+            apart += self._begin_write(now_s)
         return apart
 
     async def leave(self, group: RaftGroupId) -> None:
-        """``group``, which is a member of a round, closes. Returns when no round has its
+        """``group``, which is a member of a write, closes. Returns when no write has its
         batches."""
         others = [each for each in self._waiting if each.group != group]
         if len(others) < len(self._waiting):
@@ -187,7 +187,7 @@ class Journal:
         self._is_rewrite_due = self.is_due = True
         self._worklists.wake()
 
-    def _begin_round(self, now_s: float) -> list[Replica]:
+    def _begin_write(self, now_s: float) -> list[Replica]:
         """Returns the groups that it leaves out."""
         files = self._files
         # On a disk that is short of space, each group decides what it may take of the reserve.
@@ -220,7 +220,7 @@ class Journal:
         entries: dict[Replica, Sequence[Batch]] = {}
         left_out, size_bytes = [], 0
         for replica in waiting:
-            if size_bytes >= MAX_ROUND_BYTES:
+            if size_bytes >= MAX_WRITE_BYTES:
                 self._waiting.append(replica)
                 continue
             may_write = replica.takes_part and not replica.persister.is_saving
@@ -267,13 +267,13 @@ class Journal:
         else:
             # Only committed segments can be deleted.
             log.advance_commit_floor(outcome.last_index)
-            self.counts.rounds += 1
+            self.counts.writes += 1
             self.counts.members += len(members)
             _tell(members, Persister.journal_write_succeeded)
         self._worklists.flush_ended()
 
     async def _remove(self) -> bool:
-        """Remove the journal unless a round is waiting or running. Returns whether it did."""
+        """Remove the journal unless a write is waiting or running. Returns whether it did."""
         if self._waiting or self._work is not None:
             return False
         removal = self._run(self._files.remove, self._retire_after)
@@ -287,7 +287,7 @@ class Journal:
     def _run(
         self, function: Callable[[], None], ended: Callable[[Exception | None], None]
     ) -> "asyncio.Future[None]":
-        """Run ``function`` on the executor, and then ``ended`` with its error. No round begins in
+        """Run ``function`` on the executor, and then ``ended`` with its error. No write begins in
         the meantime."""
 
         def done(work: "asyncio.Future[None]") -> None:

@@ -183,7 +183,7 @@ class JournalRepair:
         return batches
 
     def _readable_entries(self, journal: str) -> Iterator[Entry]:
-        """The entries in the intact rounds of ``journal``, also in those after the damage."""
+        """The entries in the intact writes of ``journal``, also in those after the damage."""
         with suppress(UnusableDirectory):  # the journal is missing
             for item in dump(self._disk, journal, ring=self._keys):
                 found = item.plain if isinstance(item, DumpedBatch) else None

@@ -138,8 +138,8 @@ def key_files(keys: KeyRing | None) -> KeyFiles | None:
     return None if keys is None else KeyFiles({"keys": keys})
 
 
-def damage_round_of(disk: SimDisk, value: bytes) -> None:
-    """Damage the round with this record of partition 0, which comes before that of partition 1."""
+def damage_write_of(disk: SimDisk, value: bytes) -> None:
+    """Damage the write with this record of partition 0, which comes before that of partition 1."""
     path = f"{JOURNAL.journal}/{1:020}.log"
     disk.flip_bit(path, disk.content(path).index(value), 0)
 
@@ -353,7 +353,7 @@ def test_a_follower_and_a_copy_keep_up_while_records_move_from_the_journal_to_th
 
 def lose_journal(disk: SimDisk, loss: str) -> None:
     if loss == "damaged":
-        damage_round_of(disk, VALUES[4])
+        damage_write_of(disk, VALUES[4])
     elif loss == "missing":
         disk.remove_directory(JOURNAL.journal)
     else:
@@ -415,7 +415,7 @@ def test_a_journal_is_not_repaired_as_an_ordinary_log_or_beside_its_node():
 @pytest.mark.long
 def test_a_repair_of_a_journal_that_a_crash_interrupts_can_be_repeated():
     image = crashed()
-    damage_round_of(image, VALUES[4])
+    damage_write_of(image, VALUES[4])
     image = image.copy()
     JournalRepair(whole := image.copy(), GROUPS, CLOCK, None).run()
     for change in range(1, whole.changes + 1):
@@ -436,13 +436,13 @@ def test_an_only_copy_opens_again_after_the_repair_of_its_journal():
         await produce(cluster, node, VALUES)
         cluster.crash(node)
         await cluster.until(lambda: not node.up)
-        # The round after the last acknowledged one, so that the checkers miss no record.
+        # The write after the last acknowledged one, so that the checkers miss no record.
         disk = node.disk
         with closing(Log.open(disk, JOURNAL.journal, LogConfig(), CLOCK, is_complete=True)) as log:
             log.append(
                 [Draft.of(b"doomed", kind=Kind.NOOP).stamp(log.next_index, log.last_term, 0, 0)]
             )
-        damage_round_of(disk, b"doomed")
+        damage_write_of(disk, b"doomed")
 
         planned = JournalRepair(ReadOnlyDisk(disk), GROUPS, CLOCK, None).plan()
         done = JournalRepair(disk, GROUPS, CLOCK, None).run()

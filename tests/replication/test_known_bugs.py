@@ -94,8 +94,8 @@ BUGS_FOR_SCRIPTS = [
         leadership.Leadership,
         "handle_response",
         Edit(
-            "self._note_round(peer, progress, response.round)",
-            "self._note_round(peer, progress, response.round); progress.confirmed_at = now",
+            "self._note_round(peer, progress, response.read_round)",
+            "self._note_round(peer, progress, response.read_round); progress.confirmed_at = now",
         ),
     ),
     Mutant(

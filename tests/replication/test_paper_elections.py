@@ -359,7 +359,7 @@ def test_3_10_a_transfer_ends_if_its_target_continues_to_follow() -> None:
     core.tick(SOON)
     (heartbeat,) = sent_to(core.take_ready(), A, rounds=True)
     assert isinstance(heartbeat, AppendRequest)
-    core.receive(A, replace(appended(1, 1), round=heartbeat.round), SOON)
+    core.receive(A, replace(appended(1, 1), read_round=heartbeat.read_round), SOON)
     propose(core, now=SOON)
 
 

@@ -39,13 +39,13 @@ LEASE = 0.75 * TIMEOUT
 
 
 def answer(term: int, match_index: int, round_number: int) -> AppendResponse:
-    return AppendResponse(Term(term), True, Index(match_index), round=round_number)
+    return AppendResponse(Term(term), True, Index(match_index), read_round=round_number)
 
 
 def round_of(ready: Ready, peer: NodeId) -> int:
     message = sent_to(ready, peer, rounds=True)[-1]
     assert isinstance(message, AppendRequest)
-    return message.round
+    return message.read_round
 
 
 def allowed(core: RaftCore) -> list[ReadConfirmed]:
@@ -107,7 +107,7 @@ def test_6_4_no_read_before_a_batch_of_the_term_is_committed() -> None:
     core, _ = make_leader([1, 1], term=2)
     number = core.read(0.0)
     asked = round_of(core.take_ready(), A)
-    refusal = AppendResponse(Term(2), False, rejected_index=Index(2), round=asked)
+    refusal = AppendResponse(Term(2), False, rejected_index=Index(2), read_round=asked)
     core.receive(A, refusal, 0.0)
     core.receive(B, refusal, 0.0)
     assert allowed(core) == []
@@ -211,7 +211,7 @@ def test_6_4_a_response_contains_the_round_of_the_request() -> None:
         # A batch that is not durable gets two responses: one at once, and one after the flush.
         for response in sent_to(core.take_ready(), A, rounds=True):
             assert isinstance(response, AppendResponse)
-            assert response.round == 7
+            assert response.read_round == 7
 
 
 # -- dissertation §6.4.1: the lease --------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Rounds: what they cost, what an overload does to them, and how their groups stay independent."""
+"""Passes: what they cost, what an overload does to them, and how their groups stay independent."""
 
 import asyncio
 from collections import Counter
@@ -89,7 +89,7 @@ def slow_down(node, work_s):
 
 
 @simulated
-async def test_a_round_takes_one_frame_to_each_follower_and_one_from_it():
+async def test_a_pass_takes_one_frame_to_each_follower_and_one_from_it():
     nodes, wire = await steady_nodes(8)
     await nodes[0].write()
     await asyncio.sleep(0.003)
@@ -102,7 +102,7 @@ async def test_a_round_takes_one_frame_to_each_follower_and_one_from_it():
 
 
 @simulated
-async def test_commit_notices_travel_with_the_next_round():
+async def test_commit_notices_travel_with_the_next_pass():
     nodes, wire = await steady_nodes(4)
     await nodes[0].write([1, 2])
     wire.frames.clear()
@@ -126,7 +126,7 @@ async def test_no_driver_runs_for_steady_groups():
 @pytest.mark.long
 @pytest.mark.parametrize("slow_nodes", [1, 2, 3])
 @simulated
-async def test_slow_disks_make_rounds_larger_and_cause_no_further_messages(slow_nodes):
+async def test_slow_disks_make_passes_larger_and_cause_no_further_messages(slow_nodes):
     nodes, wire = await steady_nodes(20)
     for node in nodes[-slow_nodes:]:
         slow_down(node, 0.3)
@@ -147,7 +147,7 @@ async def test_slow_disks_make_rounds_larger_and_cause_no_further_messages(slow_
     assert all(node.replica(1).core.quiesced for node in nodes)
 
 
-# -- a round that is partly refused ----------------------------------------------------------------
+# -- a pass that is partly refused ----------------------------------------------------------------
 
 
 @simulated
@@ -175,7 +175,7 @@ async def test_a_group_that_refuses_its_request_does_not_hold_up_the_others():
 
 @pytest.mark.parametrize("failing", [0, 1], ids=["leader", "follower"])
 @simulated
-async def test_a_group_that_fails_in_a_round_does_not_take_the_others_with_it(failing):
+async def test_a_group_that_fails_in_a_pass_does_not_take_the_others_with_it(failing):
     nodes, wire = await steady_nodes(3)
     wire.cut.add("n2")
     replica = nodes[failing].replica(2)
@@ -231,7 +231,7 @@ async def test_an_error_in_a_message_between_nodes_does_not_take_its_frame_with_
 # -- late messages ---------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("origin", ["an earlier round", "an earlier term"])
+@pytest.mark.parametrize("origin", ["an earlier pass", "an earlier term"])
 @simulated
 async def test_a_late_acknowledgement_commits_nothing(origin):
     """A frame of a broken connection may be handled after the next connection has begun."""
@@ -291,7 +291,7 @@ async def test_a_group_with_a_slow_flush_of_its_own_neither_delays_nor_joins_the
 
 
 @simulated
-async def test_batches_that_arrive_during_a_round_wait_for_the_next_one():
+async def test_batches_that_arrive_during_a_journal_write_wait_for_the_next_one():
     nodes, _ = await steady_nodes(3)
     slow_down(nodes[0], 0.01)
     log = nodes[0].replica(1).log

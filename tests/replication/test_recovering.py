@@ -283,7 +283,7 @@ async def test_a_failed_replica_acknowledges_nothing() -> None:
 def test_quiescence_does_not_extend_a_lease() -> None:
     core, _ = make_leader()
     for peer in (A, B):
-        core.receive(peer, AppendResponse(Term(1), True, Index(1), round=1), 0.0)
+        core.receive(peer, AppendResponse(Term(1), True, Index(1), read_round=1), 0.0)
     core.tick(core.deadline)
     core.take_ready()
     assert core.lease_index(0.01) == 1
@@ -296,13 +296,13 @@ def test_a_leader_does_not_quiesce_while_it_probes_a_follower() -> None:
     """Nobody would repeat a lost probe, and a learner that is probed never becomes a voter."""
     core, _ = make_leader()
     for peer in (A, B):
-        core.receive(peer, AppendResponse(Term(1), True, Index(1), round=1), 0.0)
-    late_refusal = AppendResponse(Term(1), False, Index(0), rejected_index=Index(1), round=1)
+        core.receive(peer, AppendResponse(Term(1), True, Index(1), read_round=1), 0.0)
+    late_refusal = AppendResponse(Term(1), False, Index(0), rejected_index=Index(1), read_round=1)
     core.receive(A, late_refusal, 0.0)
     core.tick(core.deadline)
     core.take_ready()
     assert core.quiesce_leader((), 0.01) is None
-    core.receive(A, AppendResponse(Term(1), True, Index(1), round=1), 0.01)
+    core.receive(A, AppendResponse(Term(1), True, Index(1), read_round=1), 0.01)
     assert core.quiesce_leader((), 0.01) == (A, B)
 
 

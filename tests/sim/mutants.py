@@ -46,9 +46,9 @@ from sim.mutants_of_kafka import KAFKA_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
+from sim.mutants_of_pipeline import PIPELINE_MUTANTS
 from sim.mutants_of_reads import READ_MUTANTS
 from sim.mutants_of_restores import RESTORE_MUTANTS
-from sim.mutants_of_rounds import ROUND_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
 from sim.mutants_of_tiering import TIERING_MUTANTS
 from sim.mutants_of_transactions import TRANSACTION_MUTANTS
@@ -485,7 +485,7 @@ MUTANTS: Final = (
         shape=_with_recreated_topic,
     ),
     *JOURNAL_MUTANTS,
-    *ROUND_MUTANTS,
+    *PIPELINE_MUTANTS,
     *KEY_MUTANTS,
     *COMPACTION_MUTANTS,
     *COORDINATION_MUTANTS,

@@ -29,7 +29,7 @@ def _journal_not_synced(open_log: Any) -> Any:
 
 def _trimmed_too_early(trim: Any) -> Any:
     def mutant(self: JournalFiles, first_needed: Index) -> None:
-        """The groups that still need old rounds are ignored."""
+        """The groups that still need old writes are ignored."""
         trim(self, first_needed if self.log is None else self.log.durable_index + 1)
 
     return mutant

@@ -216,7 +216,7 @@ class SimNode:
         """Closes the parts of the newest process."""
         self._closing = asyncio.Lock()
         self._earlier_metadata = MetadataState()
-        self._earlier_journal_rounds = 0
+        self._earlier_journal_writes = 0
 
     @property
     def up(self) -> bool:
@@ -253,10 +253,10 @@ class SimNode:
         return max(self.metadata, self._earlier_metadata, key=lambda each: each.applied_index)
 
     @property
-    def journal_rounds(self) -> int:
-        """The rounds of the journal in all processes of this node."""
-        rounds = 0 if self.host is None else self.host.journal.counts.rounds
-        return self._earlier_journal_rounds + rounds
+    def journal_writes(self) -> int:
+        """The journal writes in all processes of this node."""
+        writes = 0 if self.host is None else self.host.journal.counts.writes
+        return self._earlier_journal_writes + writes
 
     @property
     def bugs(self) -> Sequence[Exception]:
@@ -353,7 +353,7 @@ class SimNode:
         host, controller, broker = core.host, core.controller, core.broker
         _watch_removals(host, lambda group: self.on_left(self.node_id, group))
         self._earlier_metadata = self.newest_metadata
-        self._earlier_journal_rounds = self.journal_rounds
+        self._earlier_journal_writes = self.journal_writes
         self.host, self._controller, self.broker = host, controller, broker
         metadata = controller.metadata
         metadata.on_change(lambda change: self._metadata_changed(process, metadata))

@@ -82,7 +82,7 @@ class Result:
     faults: int
     records: int
     elections: int
-    journal_rounds: int
+    journal_writes: int
     coordination: dict[str, int]
 
     def counts(self) -> dict[str, int]:
@@ -90,7 +90,7 @@ class Result:
             "messages": self.messages,
             "faults": self.faults,
             "elections": self.elections,
-            "journal rounds": self.journal_rounds,
+            "journal writes": self.journal_writes,
             "records read": self.records,
             **self.coordination,
         }
@@ -370,7 +370,7 @@ class Simulation:
             faults=self.nemesis.injected,
             records=self.workload.consumed,
             elections=sum(len(each.leaders) for each in self.checker.histories.values()),
-            journal_rounds=sum(node.journal_rounds for node in self.nodes.values()),
+            journal_writes=sum(node.journal_writes for node in self.nodes.values()),
             coordination=self.coordination.counts() | self.groups.counts() | self.kafka.counts,
         )
 

@@ -44,7 +44,7 @@ def test_the_cluster_keeps_its_guarantees_and_recovers_from_faults(seed: int) ->
     swarm = swarm_of(seed)
     result = run(seed)
     if swarm.partitions >= 3 and swarm.fsync == "always":
-        assert result.journal_rounds
+        assert result.journal_writes
 
 
 @pytest.mark.parametrize(("seed", "cleanup"), [(1000, "compact"), (1003, "scavenge")])
@@ -97,7 +97,7 @@ def test_a_new_node_has_a_complete_list_of_groups_before_its_first_vote() -> Non
 def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowledging_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A follower flushes and responds in one round, whose later stages can find damage."""
+    """A follower flushes and responds in one pass, whose later stages can find damage."""
 
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")

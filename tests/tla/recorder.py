@@ -145,7 +145,7 @@ class RecordedGroup(Lockstep):
             *ready.durable_messages,
         ):
             if isinstance(message, AppendResponse):
-                self._answer_round(node.node_id, message.term, message.round)
+                self._answer_round(node.node_id, message.term, message.read_round)
         term = node.core.term
         for event in ready.events:
             if isinstance(event, ReadConfirmed):

@@ -32,7 +32,7 @@ BATCHES = [
 
 
 def write_journal(body: bytes | None = None) -> SimDisk:
-    """One round with batches of two groups, of which the second gets a new log afterwards."""
+    """One write with batches of two groups, of which the second gets a new log afterwards."""
     disk, clock = SimDisk(Random(0)), FixedClock()
     disk.make_directory("groups")
     files = JournalFiles(disk, "groups", clock, GroupList(disk, "groups"), None, JournalConfig())

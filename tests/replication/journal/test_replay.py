@@ -41,7 +41,7 @@ FIRST_SEGMENT = f"{PATHS.journal}/{segment_name(1)}"
 
 
 def small_node(seed: int, *, groups: int = 2, is_encrypted: bool = False) -> Node:
-    """Its journal has a new segment for every other round, and is soon trimmed."""
+    """Its journal has a new segment for every other write, and is soon trimmed."""
     journal = JournalConfig(max_bytes=64 * 1024, checkpoint_s=0.2)
     node = Node(groups=groups, journal=journal, disk=RecordingDisk(seed))
     node.log_config = LogConfig(keys=RING if is_encrypted else None)
@@ -74,7 +74,7 @@ def test_a_crash_at_each_operation_in_the_life_of_a_journal_loses_nothing(power,
         node.disk.crash_before(change)
         with suppress(PowerLost):
             await live(node)
-            assert node.host.journal.counts.rounds >= 6
+            assert node.host.journal.counts.writes >= 6
             return False
         await restart_and_check(node, power=power)
         if not power:
@@ -276,7 +276,7 @@ async def test_batches_that_a_new_leader_has_replaced_do_not_come_back():
 
 
 @simulated
-async def test_a_trim_keeps_the_rounds_that_a_slow_group_needs():
+async def test_a_trim_keeps_the_writes_that_a_slow_group_needs():
     node = Node(
         journal=JournalConfig(max_bytes=64 * 1024, max_deferred_bytes=4000, max_append_bytes=4000)
     )
@@ -296,7 +296,7 @@ async def test_a_trim_keeps_the_rounds_that_a_slow_group_needs():
 @pytest.mark.parametrize(
     ("mutant", "test"),
     [
-        (TRIMMED_TOO_EARLY, test_a_trim_keeps_the_rounds_that_a_slow_group_needs),
+        (TRIMMED_TOO_EARLY, test_a_trim_keeps_the_writes_that_a_slow_group_needs),
         (TERM_NOT_COMPARED, test_batches_that_a_new_leader_has_replaced_do_not_come_back),
         (STALE_ENTRIES_COUNT, test_a_new_group_gets_no_batches_of_a_deleted_one_with_its_number),
     ],

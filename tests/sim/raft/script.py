@@ -338,7 +338,7 @@ class ScriptedGroup:
         if self._loud:
             line = describe(sender, receiver, message)
             if self._rounds and isinstance(message, AppendRequest | AppendResponse):
-                line += f" round={message.round}"
+                line += f" round={message.read_round}"
             self._lines.append(line)
 
     def _observe(self, node: RaftMember, ready: Ready) -> None:

@@ -96,5 +96,5 @@ def sent_to(ready: Ready, peer: NodeId, *, rounds: bool = False) -> list[Message
 
 def without_round(message: Message) -> Message:
     if isinstance(message, AppendRequest | AppendResponse):
-        return replace(message, round=0)
+        return replace(message, read_round=0)
     return message

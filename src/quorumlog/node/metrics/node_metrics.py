@@ -232,7 +232,7 @@ class NodeMetrics:
         """Add the metrics of the disk, of retention and compaction, and of object storage."""
         host, cleaned = self._host, self._controller.cleaned
         samples.set(f.FLUSH_DURATION, host.disk_monitor.latency.durations)
-        samples.set(f.JOURNAL_FLUSHES, host.journal.counts.rounds)
+        samples.set(f.JOURNAL_FLUSHES, host.journal.counts.writes)
         samples.set(f.JOURNAL_APPENDS, host.journal.counts.members)
         samples.set(f.JOURNAL_SIZE, host.journal.size_bytes)
         samples.set(f.DISK_DELAY, host.disk_monitor.delay_s())

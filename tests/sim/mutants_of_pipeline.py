@@ -16,7 +16,7 @@ from sim.mutant import Edit, Mutant
 from sim.swarm import Swarm
 
 
-def _with_rounds(drawn: Swarm, **changes: Any) -> Swarm:
+def _with_many_writers(drawn: Swarm, **changes: Any) -> Swarm:
     """Several partitions get many small batches, and some that are too large for the journal."""
     return replace(
         drawn,
@@ -31,12 +31,12 @@ def _with_rounds(drawn: Swarm, **changes: Any) -> Swarm:
 
 
 def _with_lost_requests(drawn: Swarm) -> Swarm:
-    return _with_rounds(drawn, coalesce_bytes=0, link=replace(drawn.link, loss=0.1))
+    return _with_many_writers(drawn, coalesce_bytes=0, link=replace(drawn.link, loss=0.1))
 
 
 def _with_late_frames(drawn: Swarm) -> Swarm:
     link = replace(drawn.link, slow_chance=0.1, slow_s=0.05, duplicate=0.5, reorder=True)
-    return _with_rounds(drawn, link=link)
+    return _with_many_writers(drawn, link=link)
 
 
 def _acknowledges_left_out(leave_out: Any) -> Any:
@@ -59,7 +59,7 @@ def _confirms_whole_log(confirm: Any) -> Any:
 
 def _counts_all_that_was_sent(handle_response: Any) -> Any:
     def mutant(self: Leadership, peer: Any, response: Any, now: float) -> None:
-        """As if a response meant the newest round, and not the batches that it names."""
+        """As if a response meant the newest request, and not the batches that it names."""
         progress = self.peers.get(peer)
         if response.success and progress is not None and not progress.probing:
             response = replace(response, match_index=progress.next_index - 1)
@@ -68,9 +68,9 @@ def _counts_all_that_was_sent(handle_response: Any) -> Any:
     return mutant
 
 
-ROUND_MUTANTS: Final = (
+PIPELINE_MUTANTS: Final = (
     Mutant(
-        "a request that does not continue the log is accepted with its round",
+        "a request that does not continue the log is accepted with its frame",
         follower,
         "_has_previous",
         Edit("return False", "return bool(request.batches)"),
@@ -78,15 +78,15 @@ ROUND_MUTANTS: Final = (
         shape=_with_lost_requests,
     ),
     Mutant(
-        "a group that a round leaves out is acknowledged with it",
+        "a group that a journal write leaves out is acknowledged with it",
         journal_module,
         "_leave_out",
         _acknowledges_left_out,
         10,
-        shape=_with_rounds,
+        shape=_with_many_writers,
     ),
     Mutant(
-        "a late acknowledgement counts for the newest round",
+        "a late acknowledgement counts for the newest request",
         Leadership,
         "handle_response",
         _counts_all_that_was_sent,
@@ -102,14 +102,14 @@ ROUND_MUTANTS: Final = (
             "persister.flush_again(); work.durable.append((replica, None, persister.messages))",
         ),
         10,
-        shape=_with_rounds,
+        shape=_with_many_writers,
     ),
     Mutant(
-        "batches that arrive during a round count as durable",
+        "batches that arrive during a journal write count as durable",
         Deferral,
         "confirm",
         _confirms_whole_log,
         30,
-        shape=lambda drawn: _with_rounds(drawn, faults=("power",), coalesce_bytes=0),
+        shape=lambda drawn: _with_many_writers(drawn, faults=("power",), coalesce_bytes=0),
     ),
 )

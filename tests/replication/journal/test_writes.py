@@ -242,7 +242,7 @@ async def test_a_failed_sync_of_the_journal_is_not_repeated_and_acknowledges_not
 
 @pytest.mark.long
 @simulated
-async def test_groups_flush_their_own_logs_if_the_journal_was_fenced_between_two_rounds():
+async def test_groups_flush_their_own_logs_if_the_journal_was_fenced_between_two_writes():
     """The check of its files does that on a thread, before the event loop hears of it."""
     node = Node()
     await node.start()
@@ -271,7 +271,7 @@ async def test_a_fenced_group_keeps_its_batches_in_the_journal():
     node.check_complete()
 
 
-@pytest.mark.parametrize("case", ["fenced", "fenced in a round", "missing after a crash"])
+@pytest.mark.parametrize("case", ["fenced", "fenced in a write", "missing after a crash"])
 @pytest.mark.long
 @simulated
 async def test_a_group_that_cannot_write_its_batches_does_not_fill_the_journal(case):
@@ -281,7 +281,7 @@ async def test_a_group_that_cannot_write_its_batches_does_not_fill_the_journal(c
     await node.write_together()
 
     async def fence() -> None:
-        if case == "fenced in a round":
+        if case == "fenced in a write":
             for replica in node.host.replicas.values():
                 replica.propose(draft(b"late")).cancel()
             await asyncio.sleep(0)
