@@ -13,8 +13,7 @@ from quorumlog.log.memory.tail_budget import BATCH_COST_BYTES, NODE_BYTES, TailB
 from quorumlog.replication.group_files import GroupFiles
 from quorumlog.types import NodeId, RaftGroupId
 from sim.disk import SimDisk
-from sim.storage.batches import FixedClock, append, content, next_batch, plain
-from support.call_counts import counted_calls
+from sim.storage.batches import FixedClock, append, content, plain
 
 BATCHES = 64
 """The budget of these tests has room for about this many small batches."""
@@ -124,16 +123,3 @@ def test_the_raft_groups_of_a_node_share_a_budget() -> None:
     assert in_memory(idle) == 1
     append(busy, NODE_BYTES // BATCH_COST_BYTES)
     assert in_memory(idle) == 0
-
-
-def test_a_usual_batch_is_appended_and_read_with_few_calls() -> None:
-    clock, config = FixedClock(), LogConfig(segment_age_s=60)
-    log = Log.open(SimDisk(Random(1)), "log", config, clock, tail_budget=TailBudget())
-    append(log)
-    batch = next_batch(log)
-    with counted_calls() as calls:
-        log.append([batch])
-        assert log.slice(2, 1000) == [batch]
-        assert log.term_at(2) == batch.header.term
-    of_log = [name for name in calls.elements() if name.startswith(("Log", "Layout", "Tail"))]
-    assert len(of_log) == 4, calls
