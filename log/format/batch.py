@@ -286,7 +286,7 @@ def header_of(fields: Fields) -> BatchHeader:
     # The fields of BatchHeader are in the order of the format. Only their types are narrower.
     values: tuple[Any, ...] = fields[1:]
     header = BatchHeader(*values)
-    header.kind = _KINDS[header.kind]  # type: ignore[misc]  # no other code has the header yet
+    header.kind = _KINDS[header.kind]
     return header
 
 
@@ -373,7 +373,7 @@ def decode_batches(buffer: Buffer, at: int = 0, before: int | None = None) -> li
         if len(head) < HEADER_SIZE or crc32c(head) != INTACT_CRC or head[:4] != _MAGIC_BYTES:
             decode_fields(head, 0)  # raises the error
         header = BatchHeader(*_HEADER_FIELDS.unpack(head))
-        header.kind = _KINDS.get(header.kind, header.kind)  # type: ignore[misc]  # see header_of
+        header.kind = _KINDS.get(header.kind, header.kind)
         body_length = header.body_length
         if (
             header.kind
