@@ -80,6 +80,7 @@ check: setup ## Lint, types, import contracts, generated code
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
 	$(BIN)/python tools/blocking.py --check
 	$(BIN)/python tools/exports.py --check
+	$(BIN)/python tools/tricks.py
 
 .PHONY: format
 format: setup ## Format the code, and fix what the linter can

@@ -1,0 +1,53 @@
+"""tools/tricks.py. `make check` runs it on the source."""
+
+import pytest
+
+from tools import tricks
+
+pytest.importorskip("ruff")
+
+TRICKS = {
+    "exec('1')": "exec or eval",
+    "eval('1')": "exec or eval",
+    "import sys; sys._getframe()  # noqa": "frames",
+    "from inspect import currentframe as here": "frames",
+    "getattr(items, 'ag_frame', None)": "frames",
+    "import dis": "bytecode",
+    "handler.__closure__": "bytecode",
+    "import gc as collector; collector.freeze()": "tuning",
+    "from quorumlog.runtime.heap import keep_freed_memory": "tuning",
+    "import gc; gc.get_objects()": "heap scans",
+    "sys.meta_path.append(finder)": "import hooks",
+    "from grpc._cython import cygrpc": "private parts",
+    "from asyncio import base_events": "private parts",
+    "self._loop._ready": "private parts",
+    "asyncio.get_running_loop()._scheduled": "private parts",
+    "result._log_traceback = False": "private parts",
+    "value.__class__ = Other": "assignments to __class__",
+}
+
+
+def problems_of(root, lines, exceptions):
+    (root / "log").mkdir()
+    (root / "log/a.py").write_text("\n".join(lines))
+    return tricks.problems(root, exceptions)
+
+
+def test_each_trick_is_reported_with_its_line(tmp_path):
+    assert problems_of(tmp_path, TRICKS, {}) == [
+        f"log/a.py:{line}: the library must not use {kind}"
+        for line, kind in enumerate(TRICKS.values(), 1)
+    ]
+
+
+def test_plain_code_passes(tmp_path):
+    lines = ["self._loop.time()", "self._ready", "value.__class__", "space.f_blocks", "'f_back'"]
+    assert problems_of(tmp_path, lines, {}) == []
+
+
+def test_an_exception_covers_one_kind_and_must_be_needed(tmp_path):
+    exceptions = {"bytecode": {"log/a.py": "a reason"}, "tuning": {"log/a.py": "a reason"}}
+    assert problems_of(tmp_path, ["import dis", "frame.f_back"], exceptions) == [
+        "log/a.py:2: the library must not use frames",
+        "log/a.py: remove its exception for tuning",
+    ]
