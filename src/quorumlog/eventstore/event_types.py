@@ -22,7 +22,6 @@ from quorumlog.errors import (
 from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import CODEC, SCHEMA, STREAM_DELETED, TYPE, NewEvent
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.read_back import Misfit, cause_of, check_read_back, unequal_sequence
 from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
@@ -74,6 +73,8 @@ class _EventType:
             return value
         with suppress(RecursionError):  # objects may refer to each other
             if difference := unequal_sequence(data, read):
+                from quorumlog.program_warnings import warn_of_loss
+
                 self._has_warned = True
                 warn_of_loss(
                     f"an event of type {self.name!r} will not equal the appended one: "
