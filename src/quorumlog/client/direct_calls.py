@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
-from quorumlog.runtime.calling_thread import SIGNAL_CHECK_S, call_soon_if_open
-from quorumlog.runtime.latch import Latch
+from quorumlog.runtime.calling_thread import SIGNAL_CHECK_S, Latch, call_soon_if_open
 from quorumlog.runtime.log_relay import guard_handlers
 
 if TYPE_CHECKING:

@@ -18,9 +18,8 @@ from typing import Final
 
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.latch import Latch
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.unpatched import SimpleQueue, thread_queue
+from quorumlog.runtime.unpatched import Empty, SimpleQueue, thread_queue
 
 _log = get_logger(__name__)
 
@@ -37,12 +36,6 @@ class SharedLog:
     users: int = 1
 
 
-class _CloseRequest:
-    def __init__(self) -> None:
-        self.done = Latch()
-        self.error: Exception | None = None
-
-
 class OpenLogs:
     """The open logs of this process, by their places. Any thread may call all methods."""
 
@@ -57,7 +50,8 @@ class OpenLogs:
         """The cleaner does not need this lock, so a finalizer can wait for it during an open."""
         self._cleaner: Thread | None = None
         # Unlike other queues, this one may be used in a finalizer.
-        self._requests: SimpleQueue[_CloseRequest] = thread_queue()
+        self._requests: SimpleQueue[SimpleQueue[Exception | None]] = thread_queue()
+        """For each request to close, the queue for its outcome."""
         self._logs: dict[str, SharedLog] = {}
         self.released: deque[SharedLog] = deque()
         """Append a log here once for each call of ``open`` that returned it. The garbage collector
@@ -84,22 +78,27 @@ class OpenLogs:
         # During the interpreter's shutdown, threads do not run, and may have stopped with a lock.
         if self._cleaner is None or sys.is_finalizing():
             return
-        request = _CloseRequest()
-        self._requests.put(request)
-        if get_ident() != self._cleaner.ident:
-            request.done.wait(_CLOSE_WAIT_S)
-        if request.error is not None:
-            raise request.error
+        outcome: SimpleQueue[Exception | None] = thread_queue()
+        self._requests.put(outcome)
+        if get_ident() == self._cleaner.ident:
+            return
+        try:
+            error = outcome.get(timeout=_CLOSE_WAIT_S)
+        except Empty:
+            return
+        if error is not None:
+            raise error
 
     def _clean(self) -> None:
         while True:
-            request = self._requests.get()
+            outcome = self._requests.get()
             try:
                 self._close_released()
             except Exception as error:
                 _log.error("cleanup_failed", error=str(error), exc_info=error)
-                request.error = error
-            request.done.set()
+                outcome.put(error)
+            else:
+                outcome.put(None)
 
     def _close_released(self) -> None:
         with self._lock:

@@ -24,12 +24,12 @@ from quorumlog.runtime.affinity import Affinity, notice_fork, watch_forks_of_uws
 from quorumlog.runtime.calling_thread import (
     SIGNAL_CHECK_S,
     Interruption,
+    Latch,
     call_soon_if_open,
     is_in_loop,
 )
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.cpython import is_subinterpreter
-from quorumlog.runtime.latch import Latch
 from quorumlog.runtime.log_relay import guard_handlers
 from quorumlog.runtime.loop_tasks import LoopTasks
 from quorumlog.runtime.loop_thread import LoopPool, LoopThread

@@ -14,7 +14,7 @@ from contextvars import Context
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
-from quorumlog.runtime.latch import Latch
+from quorumlog.runtime.calling_thread import Latch
 from quorumlog.runtime.log_relay import HandlerGuard
 from quorumlog.runtime.loop_thread import LoopThread
 

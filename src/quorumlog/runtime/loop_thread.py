@@ -15,9 +15,8 @@ from contextlib import closing
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
-from quorumlog.runtime.calling_thread import call_soon_if_open, mark_loop_thread
+from quorumlog.runtime.calling_thread import Latch, call_soon_if_open, mark_loop_thread
 from quorumlog.runtime.cpython import is_subinterpreter
-from quorumlog.runtime.latch import Latch
 from quorumlog.runtime.log_relay import HandlerGuard, relaying
 from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.unpatched import original

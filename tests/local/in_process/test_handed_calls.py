@@ -22,7 +22,7 @@ from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.background_loop import _Call
-from quorumlog.runtime.latch import Latch
+from quorumlog.runtime.calling_thread import Latch
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.direct_calls import counted, interrupted_at, once
 from support.waiting import wait_for

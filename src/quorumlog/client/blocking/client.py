@@ -108,6 +108,7 @@ class Client(Coordinator):
         self._new_connector = (
             connector.reopen if isinstance(connector, AddressedConnector) else None
         )
+        self._make_background: partial[BackgroundLoop]
         if isinstance(connector, AddressedConnector):
             self._make_background = partial(
                 BackgroundLoop,

@@ -9,10 +9,11 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
+from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecord
@@ -30,9 +31,6 @@ from quorumlog.types import (
     Start,
     VersionedRecord,
 )
-
-if TYPE_CHECKING:
-    from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 
 
 class TopicLog(Handle):
@@ -129,7 +127,7 @@ class ConnectedTopicLog(TopicLog):
 class TopicSnapshots(Handle):
     """Implements ``SnapshotStore`` (:mod:`quorumlog.eventstore.ports`)."""
 
-    def __init__(self, snapshots: "AsyncTopicSnapshots", background: BackgroundLoop) -> None:
+    def __init__(self, snapshots: AsyncTopicSnapshots, background: BackgroundLoop) -> None:
         self._snapshots = snapshots
         self._background = background
 
