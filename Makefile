@@ -57,15 +57,15 @@ clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev`
 ##@ Check a change
 
 .PHONY: test
-test: setup ## Run `check`, and the tests of data safety and of the main paths (JOBS=2 cores)
-	@$(MAKE) --no-print-directory --jobs $(JOBS) check bytecode
-	@$(MAKE) --no-print-directory pytest
+test: setup ## Run `check` beside the tests of data safety and of the main paths (JOBS=2 cores)
+	@$(MAKE) --no-print-directory --jobs $(JOBS) check core
 
-# `check` needs only one core. Meanwhile this compiles the tests, which each worker would otherwise do.
-# An error here occurs again in `pytest`, which shows it.
-.PHONY: bytecode
-bytecode: setup
-	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1 || true
+# The first command compiles the tests, which each worker would otherwise do. An error in it occurs
+# again in `pytest`, which shows it.
+.PHONY: core
+core: setup
+	@$(BIN)/python -m pytest --collect-only -qq -m core >/dev/null 2>&1 || true
+	@$(MAKE) --no-print-directory pytest
 
 .PHONY: quick
 quick: setup ## The tests of one folder, except slow ones and those that start nodes: AREA=client
@@ -240,7 +240,7 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 ##@ Measure
 
 .PHONY: bench
-bench: setup ## Measure all figures of the README and the manual, in 45 minutes: ONLY=directory, peers, loads, mixed, capacity, eventstore, streams, coordination, partitions, workers, log, handlers, plain, relay or soak
+bench: setup ## Measure all figures of the README and the manual, in 50 minutes: ONLY=directory, peers, loads, mixed, capacity, stalls, scale, eventstore, streams, coordination, partitions, workers, log, handlers, plain, relay or soak
 	@# What cannot be installed is skipped, with a message.
 	-$(if $(filter peers loads mixed,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))

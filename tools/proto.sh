@@ -9,7 +9,7 @@ generator=.cache/grpcio-tools-$release
 if [ ! -e "$generator/complete" ]; then
   rm -rf "$generator"
   "$PYTHON" -m venv --without-pip "$generator"
-  "$PYTHON" -m pip --python "$generator/bin/python" --disable-pip-version-check install --quiet "grpcio-tools==$release"
+  "$PYTHON" -m pip --python "$generator/bin/python" --disable-pip-version-check install --quiet --no-compile "grpcio-tools==$release"
   touch "$generator/complete"
 fi
 out=$(mktemp -d)

@@ -29,6 +29,6 @@ fi
 "$VENV/bin/python" -m pip --version >/dev/null 2>&1 || install_pip
 
 pip() { "$VENV/bin/python" -m pip --quiet --disable-pip-version-check "$@"; }
-pip install --upgrade 'pip>=25.1'
 # To compile all modules would double the time, and most of them are never imported.
+pip install --no-compile 'pip>=25.1'
 pip install --no-compile --editable . --group dev

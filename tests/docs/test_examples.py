@@ -172,6 +172,8 @@ def reader(
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("QUORUMLOG_SERVER", "")
     monkeypatch.setenv("no_proxy", "*")
+    # Below a parallel make, another make would warn that it cannot reach the jobserver.
+    monkeypatch.delenv("MAKEFLAGS", raising=False)
     logger = logging.getLogger("quorumlog")
     level = logger.level
     yield Reader(home, capfd)

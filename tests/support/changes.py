@@ -66,7 +66,7 @@ _ALSO_TESTED_IN: Final = {
 """The folders of tests that a package needs, beside the folder of its own name."""
 
 _SAFETY_FACTOR: Final = 3
-_SAFETY_FOLDERS: Final = {path.split("/")[0] for path in DATA_SAFETY}
+_SAFETY_FOLDERS: Final = {"year", *(path.split("/")[0] for path in DATA_SAFETY)}
 
 
 def git(root: Path, *arguments: str) -> str:
