@@ -58,15 +58,17 @@ class CommitPublisher:
         """The commit indexes of ``replicas`` have advanced."""
         if not self._is_started:
             return
-        delay_s = _SLOW_DELAY_S
+        delay_s, is_awaited = _SLOW_DELAY_S, False
         for replica in replicas:
             core = replica.core
             self._changed[replica.group] = replica
             if core.leadership is None or core.leadership.has_peers or not _is_alone(replica):
-                delay_s = min(delay_s, self._delay_s)
+                is_awaited = True
             elif self._alone_terms.get(replica.group) != core.term:
                 # At once, so that readers see even the first record as soon as it is acknowledged.
                 delay_s = 0.0
+        if is_awaited:
+            delay_s = min(delay_s, self._delay_s)
         if self._timer_delay_s is None or delay_s < self._timer_delay_s:
             self._schedule(delay_s)
 

@@ -178,7 +178,7 @@ class Persister:
         """There was no space for term and vote. That is rare, because the file already exists."""
         self._flush: asyncio.Future[Any] | None = None
         """The direct flush, while it runs on the executor."""
-        self._flush_messages: list[Outgoing] = []
+        self._flush_messages: Sequence[Outgoing] = ()
         """They wait for the running flush or journal write."""
         self._sync_timer: asyncio.TimerHandle | None = None
 
@@ -233,7 +233,9 @@ class Persister:
     def send_after_flush(self, messages: Sequence[Outgoing]) -> None:
         """As :meth:`enqueue` with only ``messages``."""
         self.messages += messages
-        del self.messages[: -self._config.max_waiting_messages]
+        limit = self._config.max_waiting_messages
+        if len(self.messages) > limit:
+            del self.messages[:-limit]
 
     def start(self) -> bool:
         """Start a save or a checkpoint if one is due, and release the messages that wait for
@@ -432,7 +434,7 @@ class Persister:
         self._has_waiting_leader = False
         self.full_in_a_row = 0
         self._work.durable.append((self._replica, flushed, self._flush_messages))
-        self._flush_messages = []
+        self._flush_messages = ()
         if self._needs_next_flush and not self._is_fenced:
             self._needs_next_flush = False
             self._work.to_sync.add(self._replica)
@@ -441,7 +443,7 @@ class Persister:
         """The messages wait for the next flush, which writes the same batches."""
         self._state = "idle"
         self.messages[:0] = self._flush_messages
-        self._flush_messages = []
+        self._flush_messages = ()
 
     def _flush_ended(self, outcome: Flushed | Exception) -> None:
         if self._state != "direct":

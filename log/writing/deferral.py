@@ -70,7 +70,8 @@ class Deferral:
         )
         if not is_possible:
             return []
-        batches = work.batches[max(layout.journaled_index - layout.written_index, 0) :]
+        # The work ends with the log. After a direct flush, all of it is new.
+        batches = work.batches[layout.journaled_index - last_index :]
         size_bytes = size_of(batches)
         if size_bytes > max_new_bytes:
             return []

@@ -1,6 +1,7 @@
 """How a follower adds the batches of its leader to its log (Raft §5.3; figure 2, AppendEntries)."""
 
 from bisect import bisect_left
+from typing import Final
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, gap_batch
@@ -9,6 +10,8 @@ from quorumlog.replication.core.members import Configurations, Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
 from quorumlog.replication.core.progress import find_conflict_by_term
 from quorumlog.types import Index
+
+_CONFIG: Final = Kind.CONFIG
 
 
 def accept(
@@ -88,7 +91,7 @@ def _append_new(
             return None
     changes = []
     for batch in new:
-        if batch.header.kind is Kind.CONFIG:
+        if batch.header.kind is _CONFIG:
             changes.append((batch.header.index, Members.decode(batch.body)))
     if truncate_from is not None:
         log.truncate(truncate_from)

@@ -295,7 +295,8 @@ class Quiescer:
                 overdue += 1
             if core.has_unfinished_work:
                 self._watched[replica] = None
-                replica.driver.check_disk()
+                if replica.persister.is_flushing:
+                    replica.driver.check_disk()
             if overdue == MAX_OVERDUE_AT_ONCE:
                 break
         if has_asked_in_vain:
