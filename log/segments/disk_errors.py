@@ -3,6 +3,7 @@
 import errno
 
 from quorumlog.errors import DiskFull
+from quorumlog.signal_handlers import is_from_handler
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
@@ -39,8 +40,8 @@ def shortage_of(error: OSError) -> str:
 
 def is_interruption(error: OSError) -> bool:
     """Whether the error comes from a signal handler, as TimeoutError. Errors of the disk have an
-    errno."""
-    return error.errno is None
+    errno, but a handler's error may have one too."""
+    return error.errno is None or is_from_handler(error)
 
 
 class IgnoredOSErrors:

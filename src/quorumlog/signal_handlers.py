@@ -11,8 +11,8 @@ So this module reads frames. It recognizes a handler by its arguments: the frame
 interrupted, and the number of the signal for which it is installed. One that it does not recognize
 counts as ordinary code: in a codec, its exception becomes the cause of the typed error.
 
-Use it only where nothing else tells. An error of the system has an ``errno``
-(``log/segments/disk_errors.py``), and no handler runs on a thread of the library.
+Use it only where nothing else tells. Storage code asks ``log/segments/disk_errors.py``,
+and no handler runs on a thread of the library.
 """
 
 import signal
@@ -29,12 +29,18 @@ _HAS_VARARGS: Final = 0x04
 
 def reraise_interruption(error: BaseException) -> None:
     """Raise ``error``, which the caller has caught, again if it comes from a signal handler."""
+    if is_from_handler(error):
+        raise error
+
+
+def is_from_handler(error: BaseException) -> bool:
     trace = error.__traceback__
     # The first frame is the one that has caught the error.
     while trace is not None and trace.tb_next is not None:
         if _is_handler(trace.tb_next.tb_frame, trace.tb_frame):
-            raise error
+            return True
         trace = trace.tb_next
+    return False
 
 
 def has_interrupted(module_prefix: str) -> bool:

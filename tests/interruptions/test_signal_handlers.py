@@ -1,5 +1,6 @@
 """The exception of a signal handler is told from that of a codec, in each form of handler."""
 
+import errno
 import signal
 from functools import partial
 
@@ -7,6 +8,7 @@ import pytest
 
 import quorumlog
 from quorumlog.errors import InvalidArgument
+from quorumlog.runtime.system import SystemDisk, SystemFile
 
 
 def _plain(number, frame):
@@ -66,3 +68,19 @@ def test_a_method_that_deletes_its_data_frame_is_no_handler():
     codec = quorumlog.Codec(Frames().encode, bytes)
     with quorumlog.open(None, codec=codec) as log, pytest.raises(quorumlog.InvalidArgument):
         log.append([1])
+
+
+@pytest.mark.parametrize(("kind", "method"), [(SystemDisk, "list_directory"), (SystemFile, "sync")])
+def test_a_timeout_with_an_errno_is_no_error_of_the_disk(tmp_path, monkeypatch, kind, method):
+    def expire(number, frame):
+        monkeypatch.undo()
+        raise TimeoutError(errno.ETIMEDOUT, "too slow")
+
+    quorumlog.open(tmp_path).close()
+    monkeypatch.setattr(kind, method, lambda *_: signal.raise_signal(signal.SIGUSR2))
+    previous = signal.signal(signal.SIGUSR2, expire)
+    try:
+        with pytest.raises(TimeoutError, match="too slow"), quorumlog.open(tmp_path) as log:
+            log.append(b"value")
+    finally:
+        signal.signal(signal.SIGUSR2, previous)

@@ -21,6 +21,7 @@ from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unav
 from quorumlog.net import local_calls as calls
 from quorumlog.runtime.calling_thread import SIGNAL_CHECK_S, Latch, call_soon_if_open
 from quorumlog.runtime.log_relay import guard_handlers
+from quorumlog.signal_handlers import reraise_interruption
 
 if TYPE_CHECKING:
     from quorumlog.client.local_transport import ClientLink
@@ -242,5 +243,4 @@ class _Connection:
         try:
             self._socket.shutdown(how)
         except OSError as error:  # the node has gone
-            if error.errno is None:
-                raise  # the TimeoutError of a signal handler
+            reraise_interruption(error)

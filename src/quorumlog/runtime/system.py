@@ -19,6 +19,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
 from quorumlog.runtime import unpatched
 from quorumlog.runtime.cached_reads import WouldBlock, may_block, read_page_cache
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
@@ -445,8 +446,7 @@ def _count_descriptors() -> int:
     try:
         lowest_free = os.open(os.devnull, os.O_RDONLY)
     except OSError as error:
-        if error.errno is None:
-            raise  # the TimeoutError of a signal handler
+        reraise_interruption(error)
         return sys.maxsize if error.errno in (errno.EMFILE, errno.ENFILE) else 0
     unpatched.close(lowest_free)
     return lowest_free
