@@ -2,8 +2,8 @@
 
 ``LocalConnector`` tries such a *direct call* first, in one of two ways:
 
-- A node in this process gets the encoded request in its event loop (:class:`HandedCall`), so it
-  never runs where a signal handler could interrupt it.
+- A node in this process gets the encoded request in its event loop (``HandedCall`` in
+  ``local_transport.py``), so it never runs where a signal handler could interrupt it.
 - A node in another process gets it through a socket that only direct calls use
   (:class:`DirectSocket`). The exception of a signal handler can break nothing but that connection,
   which is then replaced.
@@ -15,16 +15,11 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
-from quorumlog.runtime.calling_thread import SIGNAL_CHECK_S, Latch, call_soon_if_open
-from quorumlog.runtime.log_relay import guard_handlers
 from quorumlog.signal_handlers import reraise_interruption
-
-if TYPE_CHECKING:
-    from quorumlog.client.local_transport import ClientLink
 
 Outcome = bytes | QuorumlogError | None
 """The response or the error of a call. None: the node has not got the request, so the event loop
@@ -36,57 +31,6 @@ they leave out the time for which this program was suspended."""
 
 _READ_BYTES: Final = 65_536
 _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
-
-
-class HandedCall:
-    """One call on a connected link. There it takes the place of the future for the response."""
-
-    __slots__ = ("_ended", "_link", "_number", "_outcome", "_payload")
-
-    def __init__(self, link: "ClientLink", number: int, payload: bytes) -> None:
-        self._link = link
-        self._number = number
-        self._payload = payload
-        self._outcome: Outcome = None
-        self._ended = Latch()
-
-    def run(self, timeout_s: float) -> Outcome:
-        """Runs in the calling thread. The other methods run in the event loop."""
-        guard_handlers()
-        loop = self._link.loop
-        first_s = min(timeout_s / 2, SIGNAL_CHECK_S)
-        try:
-            call_soon_if_open(loop, self._send)
-            if not self._ended.wait(first_s):
-                # Only a slow call gets a timer. The loop starts it, so that a callback which blocks
-                # the loop does not put a request in doubt before it is sent.
-                call_soon_if_open(loop, self._expire_after, timeout_s - first_s)
-                # The link ends before its event loop, so a call that outlasts both was never sent.
-                while not self._ended.wait(SIGNAL_CHECK_S) and not loop.is_closed():
-                    pass
-            return self._outcome
-        finally:
-            if not self._ended.is_set:
-                call_soon_if_open(loop, self._link.cancel, self._number)
-
-    def _send(self) -> None:
-        link = self._link
-        if link.is_leaving or link.ended.is_set():
-            self.set_result(None)
-        else:
-            link.responses[self._number] = self
-            link.send(calls.UNARY, self._number, self._payload)
-
-    def _expire_after(self, delay_s: float) -> None:
-        if not self._ended.is_set:
-            self._link.loop.call_later(delay_s, self._link.expire, self._number)
-
-    def done(self) -> bool:
-        return self._ended.is_set
-
-    def set_result(self, outcome: Outcome, /) -> None:
-        self._outcome = outcome
-        self._ended.set()
 
 
 class DirectSocket:

@@ -19,14 +19,22 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.direct_calls import DirectSocket, HandedCall, Outcome
+from quorumlog.client.direct_calls import DirectSocket, Outcome
 from quorumlog.client.transport import AddressedConnector, MessageT, Peeked, PeekKey, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.calling_thread import Interruption, call_soon_if_open, enter_loop, is_in_loop
+from quorumlog.runtime.calling_thread import (
+    SIGNAL_CHECK_S,
+    Interruption,
+    Latch,
+    call_soon_if_open,
+    enter_loop,
+    is_in_loop,
+)
+from quorumlog.runtime.log_relay import guard_handlers
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
@@ -130,6 +138,57 @@ class ClientLink(Link):
 
 
 _Attach = Callable[[ClientLink], Awaitable[None]]
+
+
+class HandedCall:
+    """One call on a connected link. There it takes the place of the future for the response."""
+
+    __slots__ = ("_ended", "_link", "_number", "_outcome", "_payload")
+
+    def __init__(self, link: ClientLink, number: int, payload: bytes) -> None:
+        self._link = link
+        self._number = number
+        self._payload = payload
+        self._outcome: Outcome = None
+        self._ended = Latch()
+
+    def run(self, timeout_s: float) -> Outcome:
+        """Runs in the calling thread. The other methods run in the event loop."""
+        guard_handlers()
+        loop = self._link.loop
+        first_s = min(timeout_s / 2, SIGNAL_CHECK_S)
+        try:
+            call_soon_if_open(loop, self._send)
+            if not self._ended.wait(first_s):
+                # Only a slow call gets a timer. The loop starts it, so that a callback which blocks
+                # the loop does not put a request in doubt before it is sent.
+                call_soon_if_open(loop, self._expire_after, timeout_s - first_s)
+                # The link ends before its event loop, so a call that outlasts both was never sent.
+                while not self._ended.wait(SIGNAL_CHECK_S) and not loop.is_closed():
+                    pass
+            return self._outcome
+        finally:
+            if not self._ended.is_set:
+                call_soon_if_open(loop, self._link.cancel, self._number)
+
+    def _send(self) -> None:
+        link = self._link
+        if link.is_leaving or link.ended.is_set():
+            self.set_result(None)
+        else:
+            link.responses[self._number] = self
+            link.send(calls.UNARY, self._number, self._payload)
+
+    def _expire_after(self, delay_s: float) -> None:
+        if not self._ended.is_set:
+            self._link.loop.call_later(delay_s, self._link.expire, self._number)
+
+    def done(self) -> bool:
+        return self._ended.is_set
+
+    def set_result(self, outcome: Outcome, /) -> None:
+        self._outcome = outcome
+        self._ended.set()
 
 
 class LocalConnector(AddressedConnector):

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
+import quorumlog
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
@@ -282,9 +283,6 @@ if not TYPE_CHECKING:  # a type checker would accept every name
 
     def __getattr__(name: str) -> type:
         """Pickles of releases up to 0.5 name this module for the classes of ``admin/models.py``."""
-        if name[:1].isupper():
-            from quorumlog.client.admin import models
-
-            if hasattr(models, name):
-                return getattr(models, name)
+        if name.endswith("Info") or name == "ClusterSettings":
+            return getattr(quorumlog, name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -13,8 +13,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 import quorumlog
 from quorumlog import ABSENT, Closed, InvalidArgument, Unavailable, WrongExpectedVersion
-from quorumlog.client.direct_calls import HandedCall
-from quorumlog.client.local_transport import LocalConnector
+from quorumlog.client.local_transport import HandedCall, LocalConnector
 from quorumlog.errors import UnusableDirectory
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.files.unchanged import UnchangedDirectory

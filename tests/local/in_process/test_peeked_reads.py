@@ -11,7 +11,7 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, Closed
-from quorumlog.client.direct_calls import HandedCall
+from quorumlog.client.local_transport import HandedCall
 from quorumlog.errors import DirectoryChanged, HistoryLost, UnknownTopic
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.in_process.node_thread import node_thread
