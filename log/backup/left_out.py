@@ -5,10 +5,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.runtime.logger import get_logger
+from quorumlog.types import subclassable
 
 _log = get_logger(__name__)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class LeftOut:
     """The records ``[start_offset, end_offset)`` of a partition, which a result does not have.

@@ -43,7 +43,7 @@ from quorumlog.log.segments.segment import DATA_START, header_at_mark, header_be
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
-from quorumlog.types import Index, Offset, Term
+from quorumlog.types import Index, Offset, Term, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -54,6 +54,7 @@ MAX_ROUNDS: Final = 1000
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class CopiedLog:
     """What a copy contains: the records ``[start_offset, end_offset)``.

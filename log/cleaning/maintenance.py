@@ -14,7 +14,7 @@ from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.runtime.backoff import Backoff
-from quorumlog.types import Offset
+from quorumlog.types import Offset, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
@@ -28,6 +28,7 @@ _DELETION_PAUSE_S: Final = 10.0
 T = TypeVar("T")
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class MaintenanceReport:
     """The result of one run.

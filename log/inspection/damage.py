@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from quorumlog.types import Index, Offset, Term
+from quorumlog.types import Index, Offset, Term, subclassable
 
 
 class Severity(StrEnum):
@@ -84,6 +84,7 @@ class Span(NamedTuple):
         return f"[{start}, {end})"
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Finding:
     """One finding.

@@ -1,11 +1,11 @@
 """The basic types and limits. Separate types keep offsets, Raft indexes and terms apart."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import FrozenInstanceError, dataclass, field
 from datetime import datetime
 from enum import Enum
 from functools import cache, partial
-from types import GenericAlias, MappingProxyType
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
 from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
@@ -22,6 +22,7 @@ else:
     """The type of a record's value in the program: bytes, or the type of its codec."""
     V_co = TypeVar("V_co", covariant=True)
 
+_C = TypeVar("_C", bound=type)
 _R = TypeVar("_R", bound=tuple[Any, ...])
 
 Offset = NewType("Offset", int)
@@ -201,6 +202,30 @@ def given_time_ms(record: tuple[Any, ...]) -> int | None:
     return record.event_time_ms if isinstance(record, _Timed) else None
 
 
+def subclassable(kind: _C) -> _C:
+    """Let the subclasses of a frozen dataclass with slots assign attributes of their own.
+
+    Released programs do so. The standard methods mean to allow it, but raise TypeError: they name
+    the class that ``slots=True`` has replaced. That also breaks ``RecordData[Order](...)``.
+    """
+    for name, method in ("__setattr__", _set_unless_field), ("__delattr__", _delete_unless_field):
+        setattr(kind, name, method)
+    return kind
+
+
+def _set_unless_field(self: Any, name: str, value: object) -> None:
+    if name in self.__dataclass_fields__:
+        raise FrozenInstanceError(f"cannot assign to field {name!r}")
+    object.__setattr__(self, name, value)
+
+
+def _delete_unless_field(self: Any, name: str) -> None:
+    if name in self.__dataclass_fields__:
+        raise FrozenInstanceError(f"cannot delete field {name!r}")
+    object.__delattr__(self, name)
+
+
+@subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class RecordData(Generic[V_co]):
     """A record to write. The log assigns the offset and the time of the append.
@@ -229,10 +254,6 @@ class RecordData(Generic[V_co]):
         _set_key(self, key)
         _set_headers(self, headers)
         _set_timestamp(self, None if timestamp is None else event_time_in_ms(timestamp))
-
-    # Before Python 3.11.9 and 3.12.3, `RecordData[Order](...)` fails with the alias that Generic
-    # makes: it assigns `__orig_class__`, for which a frozen class with slots raises TypeError.
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The headers may be the read-only view of a record that was read.

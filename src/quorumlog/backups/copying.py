@@ -67,7 +67,7 @@ from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -84,6 +84,7 @@ begins to remove records, by default."""
 _log = get_logger(__name__)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeBackup:
     """The result of a backup of a node.

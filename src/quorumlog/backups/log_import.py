@@ -53,7 +53,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.numbers import numbers_of, renumber
-from quorumlog.types import Index, NodeId, Offset, RaftGroupId
+from quorumlog.types import Index, NodeId, Offset, RaftGroupId, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -61,6 +61,7 @@ if TYPE_CHECKING:
 _SCRATCH: Final = "copy"
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedTopic:
     """A topic with one partition, which has the records ``[start_offset, end_offset)``."""
@@ -71,6 +72,7 @@ class ImportedTopic:
     key_index: bool
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedLogs:
     """The result of an import. ``tables`` has the names of the tables. ``left_out`` are the

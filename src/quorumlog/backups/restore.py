@@ -65,7 +65,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term, subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -73,6 +73,7 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class RestoredNode:
     """The result of a restore.

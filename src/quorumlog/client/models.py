@@ -24,10 +24,12 @@ from quorumlog.types import (
     VersionedRecord,
     given_time_ms,
     reduced_record,
+    subclassable,
     with_event_time,
 )
 
 
+@subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class RecordMetadata:
     """The position of an acknowledged record.
@@ -54,6 +56,7 @@ _set_topic, _set_partition, _set_offset, _set_timestamp_ms = (
 )
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class RunMetadata:
     """The offsets of an acknowledged chunk: ``[base_offset, base_offset + record_count)``.
@@ -72,6 +75,7 @@ class RunMetadata:
         return None if self.base_offset is None else self.base_offset + self.record_count - 1
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class SendSummary:
     """The result of ``send_many``: all ``record_count`` records are acknowledged."""
@@ -113,6 +117,7 @@ def in_partition(record: Record | VersionedRecord, topic: str, partition: int) -
     return with_event_time(consumed, given_time_ms(record))
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class OffsetRange:
     """The offsets of a partition: ``[start, end)``."""
@@ -121,6 +126,7 @@ class OffsetRange:
     end: int
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
     """The state of the replica on ``node`` (an id), as the partition's leader knows it.
@@ -144,6 +150,7 @@ class ReplicaInfo:
     reason: str = ""
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class OpenTransactionInfo:
     """The oldest open transaction of Kafka in a partition. Readers stop at its first record.
@@ -158,6 +165,7 @@ class OpenTransactionInfo:
     transactional_id: str
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
     """A partition as the responding node knows it. If that is the leader, the offsets are
@@ -182,6 +190,7 @@ class PartitionInfo:
     open_transaction: OpenTransactionInfo | None = field(default=None, kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class RatesInfo:
     """What clients wrote (``records_in``, ``bytes_in``) and read (``records_out``, ``bytes_out``)
@@ -195,6 +204,7 @@ class RatesInfo:
     bytes_out: tuple[float, ...]
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
     """A topic. All settings are in ``config``. Those of release 0.1 are attributes as well.

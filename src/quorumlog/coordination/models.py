@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from types import GenericAlias
 from typing import TYPE_CHECKING, Generic, NamedTuple
+
+from quorumlog.types import subclassable
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -16,6 +17,7 @@ else:
     """The type of a table's values: bytes, or the type of its codec."""
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Entry(Generic[V]):
     """A key of a table with its value.
@@ -36,8 +38,6 @@ class Entry(Generic[V]):
     expires_in_s: float | None = None
     fencing_token: int | None = None
 
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
-
 
 class Listing(list[Entry[V]]):
     """Entries, sorted by key. To follow them, watch from ``revision + 1``."""
@@ -47,6 +47,7 @@ class Listing(list[Entry[V]]):
         self.revision = revision
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Change(Generic[V]):
     """A change of one key. The changes of one transaction have the same ``revision``.
@@ -64,8 +65,6 @@ class Change(Generic[V]):
     timestamp_ms: int
     is_deleted: bool = False
     is_expired: bool = False
-
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
 
 class Committed(NamedTuple):

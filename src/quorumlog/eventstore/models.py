@@ -3,13 +3,12 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.scalars import warn_of_seconds
-from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord
+from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subclassable
 from quorumlog.types import SUBJECT as SUBJECT
 
 if TYPE_CHECKING:
@@ -37,6 +36,7 @@ CAUSATION_ID: Final = "causation-id"
 METADATA_PREFIX: Final = "meta-"
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class NewEvent:
     """An event to append, with more than its data.
@@ -228,6 +228,7 @@ class AppendedEvents(NamedTuple):
         return self.position + len(self.versions)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class LoadedStream(Generic[D_co]):
     """The events of a stream, oldest first.
@@ -240,8 +241,6 @@ class LoadedStream(Generic[D_co]):
     name: str
     events: Sequence[Event[D_co]]
     _newest: VersionedRecord | None = field(default=None, kw_only=True, repr=False, compare=False)
-
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
     @property
     def version(self) -> int | KeyState:

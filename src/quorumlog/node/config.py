@@ -15,7 +15,7 @@ from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import absolute_path, refuse_address
 from quorumlog.scalars import convert_fields
-from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES, subclassable
 
 if TYPE_CHECKING:
 
@@ -43,6 +43,7 @@ _CLIENT_VARIABLES = {
 _PATHS = ("data_dir", "gossip_keys", "keys", "tls_ca", "tls_cert", "tls_key", "audit_log")
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
     """The settings of a node.

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from quorumlog.permissions.rules import Rule
 from quorumlog.permissions.subjects import SubjectRule
 from quorumlog.permissions.tokens import Token
+from quorumlog.types import subclassable
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Identity:
     """A caller, as a node sees it.
@@ -26,6 +28,7 @@ class Identity:
     permissions: bool = False
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Decision:
     """Whether a principal may do an operation on a resource. ``reason`` names the rule. It is
@@ -41,6 +44,7 @@ class Decision:
         return self.allowed
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class PermissionsInfo:
     """The permissions of a cluster. ``rules`` and ``tokens`` are sorted."""

@@ -14,6 +14,7 @@ from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.permissions.rules import check_principal
 from quorumlog.protocol.names import check_name
 from quorumlog.runtime.lifetimes import Lifetime
+from quorumlog.types import subclassable
 
 VARIABLE: Final = "QUORUMLOG_TOKEN"
 METADATA_KEY: Final = "authorization"
@@ -30,6 +31,7 @@ _SECRET: Final = re.compile(r"[!-~]{1,256}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Token:
     """A token without its secret. ``expires_ms`` is None if it never expires. Both times are in

@@ -10,7 +10,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention
 from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.types import COMPRESSION_METHODS
+from quorumlog.types import COMPRESSION_METHODS, subclassable
 
 FSYNC_MODES: Final = ("always", "interval")
 
@@ -51,6 +51,7 @@ _BOUNDS: Final = {
 means."""
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class TopicConfig(KeepsFormerNames):
     """The configuration of a topic. It applies to each of its partitions.

@@ -12,12 +12,13 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import convert_fields
-from quorumlog.types import NodeId
+from quorumlog.types import NodeId, subclassable
 
 _KIB = 1024
 _MIB = 1024 * 1024
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicatedConfig(KeepsFormerNames):
     """The settings of a replicated state machine. Use the same on all nodes of a group."""

@@ -15,8 +15,10 @@ from dataclasses import dataclass, field
 from quorumlog.client.models import RatesInfo, rates_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.types import subclassable
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplacementInfo:
     """The replacement of a node that does not respond to the leader of the metadata.
@@ -33,6 +35,7 @@ class ReplacementInfo:
     reason: str
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
     """A node of the cluster.
@@ -97,6 +100,7 @@ class NodeInfo:
     workers: "tuple[NodeInfo, ...]" = field(default=(), kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GossipMemberInfo:
     """A gossip member that is not a node of this cluster, or an earlier name of one.
@@ -116,6 +120,7 @@ class GossipMemberInfo:
     gossip: str
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
     """The settings of the cluster, which ``AsyncClient.alter_cluster`` changes and describes:
@@ -129,6 +134,7 @@ class ClusterSettings:
     expire_groups_after_s: int = field(default=0, kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class MoveInfo:
     """A partition that should move from the nodes ``replicas`` to ``wanted`` (ids, the preferred
@@ -143,6 +149,7 @@ class MoveInfo:
     copied_bytes: int
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class BalanceInfo:
     """The result of ``AsyncClient.plan_balance``.
@@ -156,6 +163,7 @@ class BalanceInfo:
     pinned: int
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ClosedReplicaInfo:
     """A replica that is closed although its ``node`` (an id) runs. ``topic`` is empty for the
@@ -167,6 +175,7 @@ class ClosedReplicaInfo:
     reason: str
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ProblemInfo:
     """A condition that needs an operator.
@@ -188,6 +197,7 @@ class ProblemInfo:
     group: str = ""
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class StopInfo:
     """The result of ``AsyncClient.can_stop``.
@@ -206,6 +216,7 @@ class StopInfo:
     actions: tuple[str, ...] = field(default=(), kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
     """The cluster as node ``node_id`` knows it. ``leader`` is the leader of the metadata.

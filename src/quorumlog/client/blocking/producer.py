@@ -26,11 +26,12 @@ from quorumlog.errors import Closed, OutcomeUnknown, WrongContext
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.checks import many_records
 from quorumlog.scalars import warn_of_seconds
-from quorumlog.types import RecordLike, V
+from quorumlog.types import RecordLike, V, subclassable
 
 T = TypeVar("T")
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class SyncSubmittedRun:
     """A chunk: records of one ``submit_many`` call that are acknowledged or fail together.

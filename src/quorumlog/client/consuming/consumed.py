@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from dataclasses import dataclass
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
-from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
 from quorumlog.client.models import ConsumedRecord
@@ -16,7 +15,14 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.runtime import checks
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
+from quorumlog.types import (
+    V,
+    VersionedRecord,
+    given_time_ms,
+    subclassable,
+    timed_class,
+    with_event_time,
+)
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.handling import Handling
@@ -37,6 +43,7 @@ class _Watchable:
         return getattr(self, "_handling", None)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ConsumedBatch(_Watchable, Generic[V]):
     """The records ``[start, next_offset)`` of one partition, with verified checksums.
@@ -53,8 +60,6 @@ class ConsumedBatch(_Watchable, Generic[V]):
     batch: Batch
     end: int | None = None
     codec: Codec[V] | None = None
-
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
     @property
     def next_offset(self) -> int:

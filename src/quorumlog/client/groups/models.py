@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.types import subclassable
 
 
 class TopicPartition(NamedTuple):
@@ -13,6 +14,7 @@ class TopicPartition(NamedTuple):
     partition: int
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupMember:
     """A member of a consumer group, or a queue consumer.
@@ -29,6 +31,7 @@ class GroupMember:
     topics: tuple[str, ...]
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupPartition:
     """How far a group is in one partition.
@@ -59,6 +62,7 @@ class GroupPartition:
     is_blocked: bool = field(default=False, kw_only=True)
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
     """A consumer group or a queue.

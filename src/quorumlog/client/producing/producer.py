@@ -83,7 +83,7 @@ from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
 from quorumlog.scalars import argument, as_bytes
 from quorumlog.tracing import hooks
-from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordLike, V
+from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordLike, V, subclassable
 
 LAYOUT_WAIT_S: Final = 1.0
 """A record waits at most this long for the number of partitions, if no node responds."""
@@ -165,6 +165,7 @@ class ProducerOptions(Generic[V]):
             require_codec(CODECS[self.compression])
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class SubmittedRun:
     """A chunk: records of one ``submit_many`` call that are acknowledged or fail together.

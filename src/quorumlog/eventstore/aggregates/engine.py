@@ -27,7 +27,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
-from types import GenericAlias
 from typing import Any, Final, Generic
 from uuid import UUID
 
@@ -65,6 +64,7 @@ from quorumlog.types import (
     KeyState,
     Receipt,
     RecordData,
+    subclassable,
 )
 
 _FIRST_DELAY_S: Final = 0.002
@@ -75,6 +75,7 @@ _UUID_VERSION_AND_VARIANT_MASK: Final = 0xF << 76 | 0x3 << 62
 _UUID_VERSION_8_AND_VARIANT: Final = 0x8 << 76 | 0x2 << 62
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class Aggregate(Generic[S]):
     """The state of a stream.
@@ -88,8 +89,6 @@ class Aggregate(Generic[S]):
     state: S
     version: int | KeyState
     appended: AppendedEvents | None = None
-
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # see RecordData
 
 
 @dataclass(slots=True)
