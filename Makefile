@@ -28,7 +28,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help
 help: ## Show this list
 	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", n++ ? "\n" : "", substr($$0, 5)} \
-		/^[a-z-]+:.*## / {printf "  %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+		/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: setup
 setup: $(STAMP) ## Make .venv and install quorumlog and its tools in it
@@ -105,6 +105,11 @@ thorough: setup ## All other tests, and more seeds and points of failure. SHARE=
 .PHONY: cluster
 cluster: setup ## The tests with real processes only
 	$(PYTEST) -q tests/cluster
+
+.PHONY: compatibility
+compatibility: setup ## Run the public tests and examples of earlier releases against this code: RELEASE=0.5, SHARE=1/12, LIST=1
+	PYTHONPATH=tests $(BIN)/python -m compatibility $(if $(RELEASE),--release=$(RELEASE)) $(ONE_SHARE) $(if $(LIST),--list) \
+		-q -n $(JOBS) --dist worksteal --timeout 600 $(PYTEST_FLAGS)
 
 .PHONY: comparison
 comparison: setup ## Run Kafka clients against a real Kafka and against quorumlog, and compare what they see

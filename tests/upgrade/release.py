@@ -1,5 +1,6 @@
 """Extracts the data of an earlier release, and its source from the history of this repository."""
 
+import io
 import shutil
 import subprocess
 import tarfile
@@ -43,6 +44,13 @@ def extract_data(release: str, target: Path) -> None:
         archive.extractall(target, filter="data")
 
 
+def extract_source(commit: str, target: Path, *folders: str) -> None:
+    """Extract these folders of ``commit``, or else all its files."""
+    packed = subprocess.check_output(["git", "-C", str(_ROOT), "archive", commit, *folders])
+    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
+        archive.extractall(target, filter="tar")
+
+
 def environment_of(commit: str | None) -> dict[str, str]:
     """The variables with which a Python process runs that release. None: this tree."""
     return {"PYTHONPATH": str(source_of(commit))} if commit else {}
@@ -58,20 +66,13 @@ def source_of(commit: str) -> Path:
     if not target.exists():
         if shutil.which("git") is None:
             pytest.skip(f"git is not installed, so the source of release {commit} is missing")
-        packed = subprocess.run(
-            ["git", "-C", str(_ROOT), "archive", commit, *_PARTS],
-            capture_output=True,
-        )
-        if packed.returncode:
-            pytest.skip(f"the git history lacks release {commit}: use a complete clone")
         target.parent.mkdir(exist_ok=True)
         # Several test processes may extract it at the same time. The first one renames its copy.
         with tempfile.TemporaryDirectory(dir=target.parent) as directory:
-            with tempfile.TemporaryFile() as file:
-                file.write(packed.stdout)
-                file.seek(0)
-                with tarfile.open(fileobj=file) as archive:
-                    archive.extractall(f"{directory}/source", filter="tar")
+            try:
+                extract_source(commit, Path(directory, "source"), *_PARTS)
+            except subprocess.CalledProcessError:
+                pytest.skip(f"the git history lacks release {commit}: use a complete clone")
             try:
                 Path(f"{directory}/source").rename(target)
             except OSError:
