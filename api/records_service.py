@@ -125,8 +125,9 @@ class RecordsService:
         starts = _starts(request, partition_count)
         cursor = await self._first_cursor(topic, topic_id, starts)
         unsent = dict(cursor)
-        # A replay begins with records, on which programs for earlier releases may rely.
-        if request.follow or request.latest:
+        # Only a start at the end cannot be found again after a lost connection. Other reads may
+        # have a backlog, and released programs take an empty response for its end.
+        if any(isinstance(start, Latest) for start in starts.values()):
             yield _response([], unsent, topic_id)
         reads_added = request.follow and not request.HasField("partition")
         reader = TopicReader(self.reading, topic, topic_id, follow=request.follow, wanted=wanted)

@@ -339,6 +339,17 @@ async def test_a_reader_from_latest_resumes_from_its_first_response(
     assert cursor == {0: 2, 1: 1}
 
 
+@pytest.mark.parametrize(
+    "start", [{}, {"timestamp_ms": 0}, {"latest": True, "next_offsets": {0: 0, 1: 0}}]
+)
+async def test_a_follower_with_a_backlog_begins_with_records(service, start) -> None:
+    await append(service, b"a")
+    responses = read(service, follow=True, **start)
+    first = await anext(responses)
+    await responses.aclose()
+    assert [record.value for record in first.records] == [b"a"]
+
+
 async def test_a_replay_begins_with_records_and_the_whole_cursor(service: RecordsService) -> None:
     assert [each async for each in read(service)] == []
     await append(service, b"a")
