@@ -18,7 +18,8 @@ FAULTS: Final = (
     # The main seeds of Raft groups and of whole clusters.
     "replication/test_lockstep.py",
     "sim/test_simulation.py",
-    # Real nodes that are killed.
+    # A leader that is cut off, and real nodes that are killed.
+    "broker/test_deposed_leader.py",
     "cluster/test_chaos.py",
     "cluster/test_three_nodes.py",
 )
@@ -31,7 +32,6 @@ DATA_SAFETY: Final = (
     "replication/",
     # The state that is built from a log: producers, transactions, keys.
     "partition/",
-    "broker/test_deposed_leader.py",
     "tables/",
     "backups/test_consistent_restore.py",
     # The data of earlier releases.
