@@ -107,8 +107,8 @@ class LoopThread:
 
     async def close_generators(self) -> None:
         """As ``loop.shutdown_asyncgens``, after which the loop could not be reused."""
-        closing = [generator.aclose() for generator in self._generators]
-        for error in await asyncio.gather(*closing, return_exceptions=True):
+        closes = [generator.aclose() for generator in self._generators]
+        for error in await asyncio.gather(*closes, return_exceptions=True):
             if isinstance(error, Exception):
                 self.report("an asynchronous generator has failed to close", error)
 
