@@ -36,7 +36,7 @@ configuration:
 
 import struct
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -102,8 +102,7 @@ class StateSnapshot:
     origin: LogOrigin | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class FoundSnapshot:
+class FoundSnapshot(NamedTuple):
     """The newest valid snapshot, and the errors of newer ones."""
 
     snapshot: StateSnapshot | None

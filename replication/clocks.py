@@ -19,7 +19,7 @@ offset  size  field         meaning
 import struct
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, NodeId, RaftGroupId
@@ -87,8 +87,7 @@ class ClusterTime:
     is_agreed: bool
 
 
-@dataclass(frozen=True, slots=True)
-class _Estimate:
+class _Estimate(NamedTuple):
     """A peer's wall clock relative to this node's monotonic clock, so that a step of this node's
     own wall clock is noticed at once."""
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from quorumlog.errors import Closed, Corrupt, DiskFull, LogFenced
@@ -40,8 +40,7 @@ _REPLICAS_PER_INTERVAL: Final = 250
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class _Found:
+class _Found(NamedTuple):
     """The state of the files of one replica."""
 
     fenced: LogFenced | None = None

@@ -24,7 +24,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent
@@ -205,8 +205,7 @@ class PurgeOrder:
         return sorted(numbers)
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(NamedTuple):
     """The plan of one pass.
 
     Attributes:

@@ -7,9 +7,8 @@ kept.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from enum import Enum
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
@@ -45,8 +44,7 @@ class Reason(Enum):
     RECORDS = "records"
 
 
-@dataclass(frozen=True, slots=True)
-class Deletable:
+class Deletable(NamedTuple):
     """The records before ``offset`` may be deleted, because of the limits ``reasons``."""
 
     offset: Offset

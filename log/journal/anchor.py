@@ -23,7 +23,7 @@ import struct
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -40,8 +40,7 @@ _VOID: Final = struct.Struct("<QQ")
 _MAX_BYTES: Final = 16 * 1024 * 1024
 
 
-@dataclass(frozen=True, slots=True)
-class JournalPaths:
+class JournalPaths(NamedTuple):
     """Where the journal of the directory ``groups`` is."""
 
     groups: str

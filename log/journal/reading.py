@@ -6,7 +6,6 @@ segment. The mark lags by one flush, so after a power failure these may have bee
 
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorumlog.errors import Corrupt, IncompleteLog, ProtocolError
@@ -27,8 +26,7 @@ if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
 
-@dataclass(frozen=True, slots=True)
-class JournalContents:
+class JournalContents(NamedTuple):
     """What a journal holds.
 
     Attributes:

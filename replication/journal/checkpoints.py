@@ -10,9 +10,8 @@ groups flush their own logs.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, StorageError
 from quorumlog.ports import Clock, Executor
@@ -35,8 +34,7 @@ batches all the same."""
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class _Hold:
+class _Hold(NamedTuple):
     """A group needs the writes from ``first_index`` on. ``checkpoint`` flushes its log."""
 
     first_index: Index

@@ -10,7 +10,6 @@ A quota applies to a *principal*, the identity of a caller, or to a prefix of na
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from quorumlog.metadata.quotas import GROUP_TABLES
@@ -40,8 +39,7 @@ class Cost(NamedTuple):
     reads: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class CostRule:
+class CostRule(NamedTuple):
     """The way in which the requests of one method are charged.
 
     Attributes:

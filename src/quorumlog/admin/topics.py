@@ -22,8 +22,8 @@ or tables. Its ``identify`` brings this node's metadata up to date, and returns 
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import Any, Final
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
 
 from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.admin.topic_guard import TopicGuard
@@ -64,8 +64,7 @@ _WORKERS_WAIT_S: Final = 2.0
 _WORKERS_POLL_S: Final = 0.05
 
 
-@dataclass(frozen=True, slots=True)
-class Deletion:
+class Deletion(NamedTuple):
     """Whether a deleted topic can be brought back.
 
     Attributes:
@@ -79,8 +78,7 @@ class Deletion:
     full_nodes: Sequence[str] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class _Candidates:
+class _Candidates(NamedTuple):
     """The nodes that a command offers. ``uses_drained``: a drained one is needed."""
 
     nodes: Sequence[NodeId] = ()

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
 from quorumlog.log.format.batch import without_holes
 from quorumlog.log.key_index.reading import EncodedRecord
@@ -59,8 +60,7 @@ class ProduceAck:
     timestamp_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointAck:
+class CheckpointAck(NamedTuple):
     """The stored offset of a checkpoint, and the consumer that committed it before. 0: the leader
     knows of none."""
 
@@ -87,8 +87,7 @@ class RecordPage:
     has_more: bool
 
 
-@dataclass(frozen=True, slots=True)
-class KeyPage:
+class KeyPage(NamedTuple):
     """Some keys, sorted. The next page begins after the key ``next_after``; None: there is none."""
 
     keys: Sequence[bytes]
@@ -118,8 +117,7 @@ class Fetch:
         return self.data if self.is_plain else without_holes(self.data, offset, self.next_offset)
 
 
-@dataclass(frozen=True, slots=True)
-class OffsetInfo:
+class OffsetInfo(NamedTuple):
     """An offset that was looked up, and the range of offsets that the partition had then."""
 
     offset: int

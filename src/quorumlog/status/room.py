@@ -15,8 +15,7 @@ after the move. ``admin/cluster.py`` also reads ``shortages``, to refuse an oper
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.metadata.model import PartitionInfo
@@ -44,8 +43,7 @@ def margin_of(space: Space, replica_bytes: int) -> int:
     return min(space.total_bytes // _MARGIN_DIVISOR, _MAX_MARGIN_BYTES, for_replica)
 
 
-@dataclass(frozen=True, slots=True)
-class Shortage:
+class Shortage(NamedTuple):
     """The disk of ``node`` has no room for a new replica.
 
     Attributes:

@@ -10,8 +10,7 @@ As a leader it could not serve old records, so it hands the leadership to a fit 
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.metadata.bucket_access import BucketAccess
 from quorumlog.metadata.state import MetadataState
@@ -29,8 +28,7 @@ _HAND_OVER_S: Final = 15.0
 """Between the attempts of an unfit leader in one term, each of which may delay producers."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Checked:
+class _Checked(NamedTuple):
     """A check that another node has passed. It counts until ``until_s``, and only for the process
     with this token, because a restart may change the settings. The token identifies the process,
     which announces it by gossip. None: the node was not running.
@@ -40,8 +38,7 @@ class _Checked:
     until_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class _HandOver:
+class _HandOver(NamedTuple):
     """The last attempt to transfer a leadership, and the number of attempts in its term."""
 
     term: int

@@ -9,9 +9,8 @@ loop. Of the running nodes, the one with the highest ``version`` checks the obje
 
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.format.batch import Kind
@@ -33,8 +32,7 @@ _INDEX_BITS: Final = 40
 """A ``version`` has the last index in this many low bits, and the last term above them."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeptCatalog:
+class KeptCatalog(NamedTuple):
     """The catalog that one closed replica had when its topic was deleted.
 
     Attributes:

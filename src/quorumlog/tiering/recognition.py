@@ -19,8 +19,7 @@ once its verdict is that its bucket is right. Only a confirmed node uploads or d
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.catalog import cluster_of
@@ -38,8 +37,7 @@ _START_ALL: Final = "start all nodes with the same --object-storage"
 NO_BUCKET: Final = f"has no bucket: {_START_ALL}"
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+class Verdict(NamedTuple):
     """The judgement of a node about its own bucket: right, wrong, or neither yet.
 
     ``reason`` tells why it is wrong, or what the node waits for.

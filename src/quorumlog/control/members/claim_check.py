@@ -7,8 +7,7 @@ process at that address has confirmed it.
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.metadata.model import NodeInfo
@@ -62,8 +61,7 @@ async def objection_to(
     return ""
 
 
-@dataclass(frozen=True, slots=True)
-class _Refusal:
+class _Refusal(NamedTuple):
     """Why a claim was last refused, and when it is checked again."""
 
     reason: str

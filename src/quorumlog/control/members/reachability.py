@@ -18,7 +18,7 @@ others for their results, but it detects this itself.
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.metadata.capacity import REMEDY
@@ -91,8 +91,7 @@ class _Probe:
     """The node is running, but does not answer at this address."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Report:
+class _Report(NamedTuple):
     """The nodes that another node could not reach when this node probed it, at the time ``at``."""
 
     at: float

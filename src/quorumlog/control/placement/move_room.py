@@ -9,8 +9,7 @@ sizes once a second, and keeps a :class:`Verdict` on each of its moves.
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.metadata.bucket_access import BucketAccess
 from quorumlog.metadata.levels import LEVEL_0_3
@@ -33,8 +32,7 @@ _SILENT_S: Final = 10.0
 """A move that cannot begin for lack of a report is a problem after this time."""
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+class Verdict(NamedTuple):
     """Whether a move may copy. With neither field set, a copy may continue but not begin.
 
     Attributes:
@@ -47,8 +45,7 @@ class Verdict:
     obstacle: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class _Checked:
+class _Checked(NamedTuple):
     """The verdict on the reassignment that began at ``reassignment_index``."""
 
     reassignment_index: int

@@ -18,9 +18,8 @@ A *configuration* (``Members``) lists the voters and learners of a partition's R
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.control.placement.move_room import Verdict
 from quorumlog.errors import QuorumlogError
@@ -86,8 +85,7 @@ _POLL_S: Final = 0.2
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class _MoveState:
+class _MoveState(NamedTuple):
     """The state of the reassignment of one Raft group.
 
     Attributes:

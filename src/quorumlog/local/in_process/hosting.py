@@ -17,8 +17,7 @@ a short program would never reach an interval, so it does this work before it st
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
@@ -43,8 +42,7 @@ def _always() -> bool:
     return True
 
 
-@dataclass(frozen=True, slots=True)
-class OpenNode:
+class OpenNode(NamedTuple):
     """A node that has started. If one of its checks returns False, it stops, and its clients
     connect again. Only a read-only node has such checks: they fail when its directory has changed.
 
