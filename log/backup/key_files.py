@@ -20,7 +20,7 @@ from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.scan import Scan
 from quorumlog.log.segments.segment import DATA_START, header_before
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.ports import Disk
 
 
@@ -108,11 +108,7 @@ def check_keys(
 def _segments(disk: Disk, directory: str) -> list[tuple[str, SegmentHeader]]:
     """The path and the header of each segment, oldest first."""
     paths, _ = segments_among(disk, directory, disk.list_directory(directory))
-    segments = []
-    for _, path in sorted(paths.items()):
-        with closing(disk.open_readonly(path)) as file:
-            segments.append((path, decode_segment_header(file.read_at(0, HEADER_BYTES), path)))
-    return segments
+    return [(path, read_header(disk, path)) for _, path in sorted(paths.items())]
 
 
 def _opens(ring: KeyRing | None, header: SegmentHeader) -> bool:

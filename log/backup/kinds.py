@@ -5,7 +5,7 @@ a folder of compressed manifests. The copy that ``client.backup`` makes is a dat
 """
 
 import json
-from contextlib import closing, suppress
+from contextlib import suppress
 from enum import Enum
 
 from quorumlog.errors import UnusableDirectory
@@ -14,6 +14,7 @@ from quorumlog.ports import Disk
 from quorumlog.protocol.directory_address import spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.quoting import command_line, shell_word
+from quorumlog.runtime.durable_files import read_file
 
 
 class BackupKind(Enum):
@@ -29,8 +30,7 @@ def kind_of(disk: Disk, path: str) -> BackupKind | None:
     """Return the kind of backup in ``path``. None: it is none, or cannot be read."""
     with suppress(OSError, ValueError, LookupError, TypeError):
         if disk.exists(f"{path}/{MANIFEST_NAME}"):
-            with closing(disk.open_readonly(f"{path}/{MANIFEST_NAME}")) as file:
-                kind = json.loads(file.read_at(0, file.size_bytes()))["kind"]
+            kind = json.loads(read_file(disk, f"{path}/{MANIFEST_NAME}"))["kind"]
             return {"log": BackupKind.LOG, "node": BackupKind.NODE}[kind]
         if disk.exists(f"{path}/{IDENTITY_NAME}"):
             return BackupKind.DATA

@@ -47,6 +47,7 @@ from quorumlog.log.segments.paths import times_path_of
 from quorumlog.log.segments.segment_files import OpenSegment
 from quorumlog.log.segments.segment_header import HEADER_BYTES
 from quorumlog.ports import Disk
+from quorumlog.runtime.durable_files import read_file
 
 _MAGIC: Final = b"QLT\x01"
 _HEAD: Final = struct.Struct(f"<4s{HEADER_BYTES}sQ{HEADER_SIZE}s")
@@ -147,8 +148,7 @@ def load_ranges(disk: Disk, opened: OpenSegment) -> list[TimeRange]:
     """
     path = times_path_of(opened.path)
     try:
-        with closing(disk.open_readonly(path)) as file:
-            raw = file.read_at(0, min(file.size_bytes(), MAX_BODY_BYTES))
+        raw = read_file(disk, path, MAX_BODY_BYTES)
     except OSError as error:
         if is_interruption(error):
             raise

@@ -7,7 +7,7 @@ from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.scan import Scan, sample_headers
 from quorumlog.log.segments.segment import Segment, first_mark, header_at_mark, mark_behind
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset
@@ -63,7 +63,7 @@ class ActiveSegment:
     def is_current(self, disk: Disk) -> bool:
         """Whether the file with this name is still this one. The writer may replace an empty
         segment."""
-        return header_in(disk, self.path) == self.header
+        return read_header(disk, self.path) == self.header
 
     def headers_until(self, mark: Mark) -> list[tuple[int, BatchHeader]]:
         """Byte positions and headers of some batches between the last mark and ``mark``, for
@@ -93,12 +93,3 @@ class ActiveSegment:
                 segment.index.add(header, byte_position)
         segment.end = mark.byte_position
         self.mark = mark
-
-
-def header_in(disk: Disk, path: str) -> SegmentHeader:
-    """The header of the segment at ``path``. Raises Corrupt, OSError."""
-    file = disk.open_readonly(path)
-    try:
-        return decode_segment_header(file.read_at(0, HEADER_BYTES), path)
-    finally:
-        file.close()

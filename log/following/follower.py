@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.following.active_segment import ActiveSegment, header_in
+from quorumlog.log.following.active_segment import ActiveSegment
 from quorumlog.log.following.read_only import ReadOnlyDisk
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.layout import Layout
@@ -58,7 +58,7 @@ from quorumlog.log.segments.segment_files import (
     SegmentFiles,
     unreadable,
 )
-from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header, read_header
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, Term
 
@@ -435,7 +435,7 @@ class FollowedLog:
             last_index = end_behind(listing.active.file, last.path, mark) - 1
         check_own_index(disk, last.path, last.first_index, last_index)
         check_reach(directory, listed, last_index)
-        first = header_in(disk, listing.segments[0].path)
+        first = read_header(disk, listing.segments[0].path)
         check_start(disk, directory, names, listed, mark, first)
         check_compacted(last.path, mark, mark.next_offset)
         check_sealed(disk, listing.segments, mark.next_offset, listed)
@@ -467,7 +467,7 @@ class FollowedLog:
             segment.is_sealed = True
         header = active.header
         if segments:
-            header = header_in(self._disk, segments[0].path)
+            header = read_header(self._disk, segments[0].path)
         start_offset = max(header.base_offset, active.mark.start_offset)
         segments.append(active.segment)
         return _Listing(paths, segments, active, start_offset, stamp)

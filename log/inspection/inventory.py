@@ -1,7 +1,6 @@
 """Lists the files of a log as the next open will use them. Changes nothing."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
@@ -26,7 +25,7 @@ from quorumlog.log.segments.paths import (
     is_times_name,
     segment_name,
 )
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk
 from quorumlog.types import Index
@@ -171,15 +170,10 @@ def _without_emptied(
 
 def header_in(disk: Disk, path: str) -> SegmentHeader | None:
     """The segment header of the file at ``path``, or None if it has no valid one."""
-    with suppress(OSError):
-        file = disk.open_readonly(path)
-        try:
-            return decode_segment_header(file.read_at(0, HEADER_BYTES), path)
-        except Corrupt:
-            return None
-        finally:
-            file.close()
-    return None
+    try:
+        return read_header(disk, path)
+    except (Corrupt, OSError):
+        return None
 
 
 def _sort_in(

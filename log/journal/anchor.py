@@ -21,7 +21,6 @@ offset  size  field        meaning
 
 import struct
 from collections.abc import Mapping
-from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -29,6 +28,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Disk
+from quorumlog.runtime.durable_files import read_file
 from quorumlog.types import Index, RaftGroupId, Term
 
 ANCHOR_NAME: Final = "journal.anchor"
@@ -100,7 +100,6 @@ class Anchor:
 def load_anchor(disk: Disk, paths: JournalPaths) -> Anchor | None:
     """The anchor, or None if it is missing or damaged. Raises OSError."""
     try:
-        with closing(disk.open_readonly(paths.anchor)) as file:
-            return Anchor.decode(file.read_at(0, min(file.size_bytes(), _MAX_BYTES)))
+        return Anchor.decode(read_file(disk, paths.anchor, _MAX_BYTES))
     except (FileNotFoundError, ProtocolError):
         return None

@@ -39,7 +39,7 @@ from quorumlog.log.segments.segment import (
     reserve_segment,
     write_first_pages,
 )
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, read_header
 from quorumlog.log.segments.sparse_index import decode_seal, read_index
 from quorumlog.ports import Disk, File
 from quorumlog.types import Index
@@ -64,13 +64,10 @@ class PendingCompaction(NamedTuple):
 
 def has_header(disk: Disk, path: str, first_index: Index) -> bool:
     """Whether the file has a valid header of the segment ``first_index``. Raises OSError."""
-    file = disk.open_readonly(path)
     try:
-        return decode_segment_header(file.read_at(0, HEADER_BYTES), path).first_index == first_index
+        return read_header(disk, path).first_index == first_index
     except Corrupt:
         return False
-    finally:
-        file.close()
 
 
 def pending_compactions(

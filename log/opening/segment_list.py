@@ -33,6 +33,7 @@ from quorumlog.log.lock_signature import was_open_in_release_0_1
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors, is_interruption
 from quorumlog.log.segments.paths import LIST_NAME
 from quorumlog.ports import Disk
+from quorumlog.runtime.durable_files import read_file
 
 __all__ = ["LIST_NAME", "MIN_LISTED", "Listed", "entries_of", "load_list", "save_list"]
 
@@ -105,11 +106,7 @@ def load_list(disk: Disk, directory: str) -> Listed:
     if was_open_in_release_0_1(disk, directory):
         return Listed()
     try:
-        file = disk.open_readonly(f"{directory}/{LIST_NAME}")
-        try:
-            raw = file.read_at(0, min(file.size_bytes(), _MAX_BYTES))
-        finally:
-            file.close()
+        raw = read_file(disk, f"{directory}/{LIST_NAME}", _MAX_BYTES)
     except OSError as error:
         if is_interruption(error):
             raise

@@ -5,7 +5,7 @@ lost, and releases before 0.5 wrote none.
 """
 
 import json
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import Corrupt, IndexOutOfRange
@@ -16,6 +16,7 @@ from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.runtime.durable_files import read_file
 from quorumlog.types import METADATA_GROUP, Index
 
 _ANY_INDEX: Final = (1 << 64) - 1
@@ -27,8 +28,7 @@ def is_single_node(disk: Disk, groups_directory: str) -> bool:
     metadata = f"{groups_directory}/{METADATA_GROUP}"
     unreadable = suppress(ValueError, LookupError, TypeError, Corrupt, IndexOutOfRange)
     with IgnoredOSErrors(), unreadable:
-        with closing(disk.open_readonly(f"{parent_of(groups_directory)}/{IDENTITY_NAME}")) as file:
-            identity = json.loads(file.read_at(0, file.size_bytes()))
+        identity = json.loads(read_file(disk, f"{parent_of(groups_directory)}/{IDENTITY_NAME}"))
         if [seat["node_id"] for seat in identity["voters"]] != [identity["node_id"]]:
             return False
         state = load_newest(disk, metadata, _ANY_INDEX).snapshot

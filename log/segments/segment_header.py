@@ -26,6 +26,7 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import Corrupt
+from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset, Term
 
 _MAGIC = b"QLS\x01"
@@ -130,3 +131,12 @@ def _header_of(numbers: list[int], key: KeyStamp | None) -> SegmentHeader:
         generation,
         key,
     )
+
+
+def read_header(disk: Disk, path: str) -> SegmentHeader:
+    """The header of the segment at ``path``. Raises Corrupt, OSError."""
+    file = disk.open_readonly(path)
+    try:
+        return decode_segment_header(file.read_at(0, HEADER_BYTES), path)
+    finally:
+        file.close()

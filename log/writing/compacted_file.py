@@ -13,7 +13,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import compacted_name, compacted_range_of
 from quorumlog.log.segments.segment import DATA_START, reserve_segment
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.throttle import Throttle
 from quorumlog.ports import Disk
 from quorumlog.types import Index
@@ -129,11 +129,8 @@ def remove_attempts(disk: Disk, directory: str) -> None:
 
 
 def _has_header(disk: Disk, path: str) -> bool:
-    file = disk.open_readonly(path)
     try:
-        decode_segment_header(file.read_at(0, HEADER_BYTES), path)
+        read_header(disk, path)
     except Corrupt:
         return False
-    finally:
-        file.close()
     return True

@@ -30,7 +30,7 @@ from quorumlog.log.segments.paths import (
 )
 from quorumlog.log.segments.segment import header_before
 from quorumlog.log.segments.segment_files import first_batch_header
-from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.throttle import StopSignal, Throttle
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.ports import Clock, Disk
@@ -192,11 +192,7 @@ def _quarantine(disk: Disk, path: str) -> str:
 
 
 def _header_at(disk: Disk, path: str, first_index: Index) -> SegmentHeader:
-    file = disk.open_readonly(path)
-    try:
-        header = decode_segment_header(file.read_at(0, HEADER_BYTES), path)
-    finally:
-        file.close()
+    header = read_header(disk, path)
     if header.first_index != first_index:
         raise Corrupt(path, 8, f"first index {first_index}", str(header.first_index))
     return header

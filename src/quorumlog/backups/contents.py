@@ -36,6 +36,7 @@ from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.shared_directory import GROUPS_NAME
+from quorumlog.runtime.durable_files import read_file
 from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"
@@ -125,8 +126,7 @@ def copy_states(disk: Disk, source: str, target: str) -> None:
     for name in sorted(wanted - present):
         # A running node may have replaced this snapshot since it was listed.
         with suppress(FileNotFoundError):
-            with closing(disk.open_readonly(f"{source}/{name}")) as read:
-                content = read.read_at(0, read.size_bytes())
+            content = read_file(disk, f"{source}/{name}")
             with closing(disk.open(f"{target}/{name}", create=True)) as written:
                 written.write_at(0, [content])
                 written.sync()

@@ -22,7 +22,7 @@ from quorumlog.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.ports import Disk
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
-from quorumlog.runtime.durable_files import replace_file
+from quorumlog.runtime.durable_files import read_file, replace_file
 from quorumlog.types import NodeId
 
 # The numbers of the formats.
@@ -134,11 +134,7 @@ class IdentityFile:
     def load(self) -> Identity:
         """Return the identity, which exists, also during a recovery. Raises as
         :meth:`load_or_create`."""
-        file = self._disk.open_readonly(self._path)
-        try:
-            raw = file.read_at(0, file.size_bytes())
-        finally:
-            file.close()
+        raw = read_file(self._disk, self._path)
         try:
             tree = json.loads(raw)
             self._check_level(_level(tree, "level"))

@@ -1,4 +1,4 @@
-"""Replaces a small file so that a crash leaves either its old or its new contents.
+"""Reads a small file, or replaces it so that a crash leaves either its old or its new contents.
 
 1. The contents are written to a *draft*, a file with another name in the same directory.
 2. The draft is synced. Otherwise a power failure could keep the rename and lose the contents.
@@ -97,3 +97,12 @@ def replace_private_file(
 
 def _open_for_owner(path: str, flags: int) -> int:
     return os.open(path, flags, _OWNER_ONLY)
+
+
+def read_file(disk: Disk, path: str, max_bytes: int = sys.maxsize) -> bytes:
+    """The content of a file, or its first ``max_bytes``. Raises OSError."""
+    file = disk.open_readonly(path)
+    try:
+        return file.read_at(0, min(file.size_bytes(), max_bytes))
+    finally:
+        file.close()

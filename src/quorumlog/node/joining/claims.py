@@ -15,7 +15,7 @@ from typing import Final
 from quorumlog.errors import WrongCluster
 from quorumlog.ports import Disk
 from quorumlog.quoting import command_line, shell_word
-from quorumlog.runtime.durable_files import replace_file
+from quorumlog.runtime.durable_files import read_file, replace_file
 from quorumlog.types import NodeId
 
 CLAIM_NAME: Final = "claim.json"
@@ -111,11 +111,7 @@ def check_not_claimed(disk: Disk, directory: str, node: NodeId, address: str) ->
     if not disk.exists(path):
         return
     try:
-        file = disk.open_readonly(path)
-        try:
-            tree = json.loads(file.read_at(0, file.size_bytes()))
-        finally:
-            file.close()
+        tree = json.loads(read_file(disk, path))
         claim = Claim(**tree["claim"])
         if claim.claimed_address not in ("", address):
             # The node has moved, as a pod does. The file must not stop it once it is established.
