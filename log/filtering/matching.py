@@ -18,7 +18,6 @@ from operator import itemgetter
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
-from google.protobuf.message import DecodeError
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import MergedBatch, TimesBatch
@@ -39,9 +38,9 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import decompress, inflate, shrink_like
 from quorumlog.log.format.kafka.work import WorkMeter, at_once
-from quorumlog.log.format.records import parse_message
+from quorumlog.log.format.records import parse_body_as, parse_message
 from quorumlog.log.key_index.versions import versions_of
-from quorumlog.types import Buffer, Offset
+from quorumlog.types import Offset
 
 Bounds = tuple[int, int]
 """The smallest and the largest event time of some records."""
@@ -61,14 +60,14 @@ def given_times(batch: Batch) -> tuple[list[int], int]:
     """The event times that producers gave, and the number of records. Errors as ``matching``."""
     if batch.header.kind is not Kind.RECORDS:
         return [], 0
-    message = _parse_times(decompress(batch.body, batch.header.codec))
+    message = parse_body_as(TimesBatch, decompress(batch.body, batch.header.codec))
     return _given_times(message), len(message.records)
 
 
 def event_times(body: bytes, timestamps_ms: Sequence[int]) -> Sequence[int]:
     """The event time of each record of a plain ``body``, given the time of its append. Raises
     InvalidBatch."""
-    message = _parse_times(body)
+    message = parse_body_as(TimesBatch, body)
     if len(message.records) != len(timestamps_ms):
         raise InvalidBatch(
             f"the batch header says {len(timestamps_ms)} records, but the body has "
@@ -201,13 +200,6 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
             gap_batch(header.index, 1, header.base_offset, header.record_count, header.term, 0)
         ]
     return join_batches(batches)
-
-
-def _parse_times(body: Buffer) -> TimesBatch:
-    try:
-        return TimesBatch.FromString(bytes(body))
-    except DecodeError as error:
-        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
 
 
 def _given_times(message: TimesBatch) -> list[int]:

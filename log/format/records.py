@@ -29,7 +29,7 @@ from functools import cache
 from itertools import islice
 from operator import ge
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
@@ -59,8 +59,12 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage
     from quorumlog.log._pb.record_pb2 import RecordBatch
+
+_View = TypeVar("_View", bound="Message")
 
 _SEVEN_BYTES: Final = struct.Struct("7B").pack
 
@@ -597,9 +601,15 @@ def _protobuf() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception
 
 def parse_body(data: Buffer) -> "RecordBatch":
     """The message in a plain body. Raises InvalidBatch."""
-    batch, _, undecodable = _protobuf()
+    batch, _, _ = _protobuf()
+    return parse_body_as(batch, data)
+
+
+def parse_body_as(view: type[_View], data: Buffer) -> _View:
+    """As :func:`parse_body`, also for the cheaper views of a body in ``columns.proto``."""
+    _, _, undecodable = _protobuf()
     try:
-        return batch.FromString(bytes(data))
+        return view.FromString(bytes(data))
     except undecodable as error:
         raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
 

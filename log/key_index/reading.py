@@ -23,13 +23,11 @@ from itertools import chain, starmap
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Draft
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
-from quorumlog.log.format.records import decode_records, parse_record
+from quorumlog.log.format.records import decode_records, parse_body_as, parse_record
 from quorumlog.types import (
     NO_HEADERS,
     PAGE_BYTES,
@@ -130,7 +128,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
 
     def _add_batch(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
         plain = decompress(body, header.codec)
-        message = _split(plain)
+        message = parse_body_as(EncodedBatch, plain)
         records = message.records[:]
         base_offset = header.base_offset
         offsets: Sequence[int] = range(base_offset, header.next_offset)
@@ -195,7 +193,7 @@ def _part_of(joined: "Joined") -> _Part | None:
     """Split the bodies of several batches in one call. None: each has to be split alone, because
     one is invalid, or because only some have versions, as around the start of a key index."""
     try:
-        message = _split(joined.body)
+        message = parse_body_as(EncodedBatch, joined.body)
         records = message.records[:]
         versions, is_exact = _versions_of(records, message.key_versions[:])
     except InvalidBatch:
@@ -351,7 +349,7 @@ class PageReader:
                 end = begin + header.record_count
                 body = decompress(batch.body, header.codec) if header.codec else batch.body
                 is_dense = body and not header.flags & SPARSE  # a GAP has no body
-                deltas = None if is_dense else _split(body).offset_deltas
+                deltas = None if is_dense else parse_body_as(EncodedBatch, body).offset_deltas
                 first = total
                 total += header.record_count if deltas is None else len(deltas)
                 bodies.append(body)
@@ -359,7 +357,7 @@ class PageReader:
             delta = offset - begin
             number = first + delta if deltas is None else _number_among(deltas, delta, first)
             places.append((number, offset, timestamp_ms, version))
-        stored = _split(b"".join(bodies)).records
+        stored = parse_body_as(EncodedBatch, b"".join(bodies)).records
         if len(stored) != total:
             raise InvalidBatch(
                 f"the batch headers say {total} records, but the bodies have {len(stored)}"
@@ -372,11 +370,3 @@ def _number_among(deltas: Sequence[int], delta: int, first: int) -> int | None:
     """The number of ``delta`` if ``deltas`` are counted from ``first``. None: it is missing."""
     at = bisect_left(deltas, delta)
     return first + at if at < len(deltas) and deltas[at] == delta else None
-
-
-def _split(plain: Buffer) -> EncodedBatch:
-    """Split the body of a batch into its records, without parsing them."""
-    try:
-        return EncodedBatch.FromString(bytes(plain))
-    except DecodeError as error:
-        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error

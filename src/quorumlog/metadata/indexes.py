@@ -90,10 +90,10 @@ class NodeTable:
         return [
             NodeId(candidate)
             for candidate in candidates
-            if candidate not in self.removed and self._is_eligible(NodeId(candidate))
+            if candidate not in self.removed and self.is_eligible(NodeId(candidate))
         ]
 
-    def _is_eligible(self, node_id: NodeId) -> bool:
+    def is_eligible(self, node_id: NodeId) -> bool:
         node = self._nodes.get(node_id)
         return node is None or node.status is MembershipStatus.ACTIVE
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.types import NodeId, RaftGroupId
@@ -120,6 +120,11 @@ class Topic:
     """The principal that has created it; empty: permissions were off."""
     kafka_settings: Mapping[str, str] = field(default_factory=dict, hash=False)
     """The settings as Kafka's clients have given them (docs/design/kafka.md)."""
+
+    def partition(self, number: int) -> PartitionInfo:
+        if not 0 <= number < len(self.partitions):
+            raise PartitionOutOfRange(self.name, number, len(self.partitions))
+        return self.partitions[number]
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,6 @@ from quorumlog.errors import (
     NodeRemoved,
     NotFound,
     NotLeader,
-    PartitionOutOfRange,
     QuotaExceeded,
     TopicExists,
     TopicRecreated,
@@ -180,12 +179,10 @@ class MetadataState:
             TopicRecreated: the topic with ``topic_id`` was deleted, and another one has its name.
             NotLeader: this node has not applied the creation of ``topic_id`` yet.
         """
-        partitions = self.topic(topic).partitions
+        found = self.topic(topic)
         if topic_id:
-            self._check_id(topic, topic_id, partitions[0].group)
-        if not 0 <= partition < len(partitions):
-            raise PartitionOutOfRange(topic, partition, len(partitions))
-        return partitions[partition]
+            self._check_id(topic, topic_id, found.partitions[0].group)
+        return found.partition(partition)
 
     def first_group(self, topic: str, topic_id: TopicId) -> RaftGroupId:
         """The ``first_group`` of a command that must only change the topic with ``topic_id``.
@@ -325,8 +322,7 @@ class MetadataState:
 
     def may_lead(self, node_id: NodeId) -> bool:
         """Whether the node may lead Raft groups: it is neither draining nor being removed."""
-        node = self._nodes.get(node_id)
-        return node is None or node.status is MembershipStatus.ACTIVE
+        return self._nodes.is_eligible(node_id)
 
     @property
     def voters(self) -> tuple[NodeId, ...]:

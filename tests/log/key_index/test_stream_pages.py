@@ -29,7 +29,7 @@ def log(tmp_path):
 @pytest.mark.parametrize("step", [1, -1])
 def test_near_batches_take_one_walk_and_one_parse(log, monkeypatch, step):
     walks = counted(monkeypatch, Lookup, "batches_at")
-    parses = counted(monkeypatch, reading, "_split")
+    parses = counted(monkeypatch, reading, "parse_body_as")
     assert [each.value for each in log.read_key(b"key", reverse=step < 0)] == VALUES[::step]
     assert (len(walks), len(parses)) == (1, 1)
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from quorumlog.access.denials import UNDENIED, Need
 from quorumlog.client.groups.shared import create_shared
-from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
+from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits
@@ -125,10 +125,9 @@ def source_of(call: Call, operation: str, name: str, partition: int) -> Source:
     """Return the name under which a group stores its position in a partition, if the caller may do
     ``operation`` on the topic. It has the id of the topic's first Raft group, so that a new topic
     with the same name does not inherit the position."""
-    partitions = call.topic(operation, name).partitions
-    if not 0 <= partition < len(partitions):
-        raise PartitionOutOfRange(name, partition, len(partitions))
-    return Source(name, partitions[0].group, partition)
+    topic = call.topic(operation, name)
+    topic.partition(partition)  # raises PartitionOutOfRange
+    return Source(name, topic.partitions[0].group, partition)
 
 
 async def checked_commits(

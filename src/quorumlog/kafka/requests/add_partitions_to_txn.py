@@ -7,7 +7,7 @@ the client try again. Versions from 4 on are only for Kafka's brokers.
 
 from typing import Final
 
-from quorumlog.errors import PartitionOutOfRange, QuorumlogError
+from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups.calls import check_connected
@@ -36,12 +36,13 @@ async def _handle(call: Call, request: AddPartitionsToTxnRequest) -> AddPartitio
         raise Refusal(Code.POLICY_VIOLATION, f"a transaction can have {MAX_PARTITIONS} partitions")
     await call.node.cluster.until_started()
     refused = _response(request, Code.OPERATION_NOT_ATTEMPTED)
-    partitions = []
+    partitions: list[int] = []
     for topic in refused.results_by_topic_v3_and_below:
         for result in topic.results_by_partition:
             await defer_if_long(Work.REQUEST)
             try:
-                partitions.append(_raft_group_of(call, topic.name, result.partition_index))
+                found = call.topic(WRITE, topic.name).partition(result.partition_index)
+                partitions.append(found.group)
             except QuorumlogError as error:
                 result.partition_error_code = call.failed(error)
     if len(partitions) < count:
@@ -54,13 +55,6 @@ async def _handle(call: Call, request: AddPartitionsToTxnRequest) -> AddPartitio
         for partition in confirmed.delayed:
             confirmed.check(partition)
     return _response(request, Code.NONE)
-
-
-def _raft_group_of(call: Call, topic: str, partition: int) -> int:
-    partitions = call.topic(WRITE, topic).partitions
-    if not 0 <= partition < len(partitions):
-        raise PartitionOutOfRange(topic, partition, len(partitions))
-    return partitions[partition].group
 
 
 def _response(request: AddPartitionsToTxnRequest, code: Code) -> AddPartitionsToTxnResponse:
