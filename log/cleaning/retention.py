@@ -51,18 +51,6 @@ class Deletable(NamedTuple):
     reasons: tuple[Reason, ...]
 
 
-def first_offset_to_keep(
-    segments: Sequence[SegmentExtent], limits: Retention, now_ms: int, commit_offset: int
-) -> Offset:
-    """As :func:`find_deletable`, but only by timestamps. ``now_ms`` is the time on the clock that
-    made them."""
-
-    def is_older(segment: SegmentExtent) -> bool:
-        return _is_older(segment.last_timestamp_ms, limits.age_s, now_ms)
-
-    return find_deletable(segments, limits, is_older, commit_offset).offset
-
-
 def find_deletable(
     segments: Sequence[SegmentExtent],
     limits: Retention,
@@ -108,7 +96,7 @@ def should_roll(active: SegmentExtent, limits: Retention, now_ms: int) -> bool:
     if active.first_timestamp_ms is None:
         return False
     age_s = None if limits.age_s is None else limits.age_s / ROLLS_PER_LIMIT
-    if _is_older(active.first_timestamp_ms, age_s, now_ms):
+    if age_s is not None and now_ms - active.first_timestamp_ms > age_s * 1000:
         return True
     return _has_quarter(limits, active.size_bytes, active.next_offset - active.base_offset)
 
@@ -125,7 +113,3 @@ def _has_quarter(limits: Retention, size_bytes: int, records: int) -> bool:
     if limits.bytes is not None and size_bytes * ROLLS_PER_LIMIT >= limits.bytes:
         return True
     return limits.records is not None and records * ROLLS_PER_LIMIT >= limits.records
-
-
-def _is_older(timestamp_ms: int, age_s: float | None, now_ms: int) -> bool:
-    return age_s is not None and now_ms - timestamp_ms > age_s * 1000

@@ -67,7 +67,6 @@ class Examined:
     size_bytes: int = 0
     is_index_wrong: bool = False
     is_mark_wrong: bool = False
-    is_header_wrong: bool = False
     counts: Counts = field(default_factory=Counts)
     findings: list[Finding] = field(default_factory=list)
 

@@ -71,16 +71,11 @@ def log_finding(finding: Finding, **context: object) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The result for one segment.
-
-    Attributes:
-        was_gone: the segment was deleted, compacted or truncated in the meantime, so there is no
-            result.
-    """
+    """The result for one segment. It has no findings if the segment was deleted, compacted or
+    truncated in the meantime."""
 
     path: str
     findings: tuple[Finding, ...] = ()
-    was_gone: bool = False
 
 
 class Scrubber:
@@ -185,12 +180,12 @@ class Scrubber:
             # A change by the log is no corruption. Corruption is still there the second time.
             now = self._places()
             if [each for each in now if each in (place, behind)] != [place, behind]:
-                return Checked(place.path, was_gone=True)
+                return Checked(place.path)
             again = self._damage_of(place, behind)
             findings = [each for each in findings if each in again]
             # The log may have deleted it during the second check.
             if findings and place not in self._places():
-                return Checked(place.path, was_gone=True)
+                return Checked(place.path)
         for finding in findings:
             self._report(finding)
         return Checked(place.path, tuple(findings))

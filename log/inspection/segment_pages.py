@@ -22,7 +22,6 @@ def check_header(task: Task, reader: SafeReader, result: Examined) -> None:
         result.header = header = decode_segment_header(raw, source.path)
     except Corrupt as error:
         # The batches will show what the header contained.
-        result.is_header_wrong = True
         severity = Severity.REPAIRABLE if before is not None else Severity.DAMAGE
         result.note(severity, Flaw.HEADER, error.position, error.expected, error.got)
         known = before is not None and before.index == source.first_index
@@ -36,7 +35,6 @@ def check_header(task: Task, reader: SafeReader, result: Examined) -> None:
         header.first_index, header.base_offset, header.prev_term, header.prev_timestamp_ms
     )
     if before is not None and before.index == header.first_index and before != result.begin:
-        result.is_header_wrong = True
         result.note(
             Severity.DAMAGE, Flaw.FOREIGN, 0, f"to continue {before}", f"to continue {result.begin}"
         )

@@ -7,7 +7,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
-from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, decode_chunk, encode_chunk
+from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, encode_chunk, record_of, states_in
 from quorumlog.protocol.transaction_keys import ONGOING, Ending, Entry
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
@@ -59,7 +59,7 @@ def _check_value(data: bytes) -> None:
 
 
 def _check_chunk(data: bytes) -> None:
-    if not (records := list(decode_chunk(_SOURCE, 1, data))):
+    if not (records := [record_of(_SOURCE, 1, state) for state in sorted(states_in(data))]):
         raise InvalidArgument("the value is ignored")
     changes, queue = Changes(TableState(), 0), QueueState("t", QueueSettings(2, True))
     changes.begin()

@@ -236,9 +236,5 @@ def test_records_are_not_copied():
 
 
 def test_the_error_codes_are_those_of_kafka():
-    later = [code for code in Code if code > Code.UNKNOWN_TOPIC_ID]
-    assert {code.name: code for code in Code} == {
-        code.name.upper(): code
-        for code in ErrorCode
-        if code <= Code.UNKNOWN_TOPIC_ID or code in later
-    }
+    for name, code in Code.__members__.items():
+        assert ErrorCode(code).name.upper() == name

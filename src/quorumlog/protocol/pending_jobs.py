@@ -22,7 +22,7 @@ chunk is its first offset divided by 64, and a ``Source`` is the partition that 
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import starmap
 from typing import Final, NamedTuple
@@ -116,10 +116,3 @@ def record_of(source: Source, chunk: int, state: State) -> Pending:
     offset = chunk * CHUNK + place
     attempts = min(attempts, MAX_ATTEMPTS)
     return Pending(source, offset, flags, attempts, size_bytes, key_hash, holder, sequence, due_ms)
-
-
-def decode_chunk(source: Source, chunk: int, value: bytes) -> Iterator[Pending]:
-    """Yield the records of a chunk by offset, or nothing if ``value`` does not have this form."""
-    if chunk * CHUNK < 1 << 62:
-        for state in sorted(states_in(value)):
-            yield record_of(source, chunk, state)

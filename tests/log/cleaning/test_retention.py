@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.errors import ConfigError
-from quorumlog.log.cleaning.retention import first_offset_to_keep, should_roll
+from quorumlog.log.cleaning.retention import SegmentExtent, find_deletable, should_roll
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
@@ -19,6 +19,16 @@ class Extent:
     first_timestamp_ms: int | None
     last_timestamp_ms: int
     size_bytes: int
+
+
+def first_offset_to_keep(
+    segments: list[Extent], limits: Retention, now_ms: int, commit_offset: int
+) -> Offset:
+    def is_older(segment: SegmentExtent) -> bool:
+        assert limits.age_s is not None
+        return now_ms - segment.last_timestamp_ms > limits.age_s * 1000
+
+    return find_deletable(segments, limits, is_older, commit_offset).offset
 
 
 @st.composite

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from quorumlog.client.groups.models import GroupInfo
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.pending_jobs import Pending, decode_chunk
+from quorumlog.protocol.pending_jobs import Pending, record_of, states_in
 from support.history.tables import Contradiction
 
 Place = tuple[int, int]
@@ -38,7 +38,7 @@ def places_before(positions: Iterable[int]) -> set[Place]:
 def states_by_place(key: str, value: bytes | None) -> dict[Place, Pending]:
     """The unfinished records in a key ``keys.PENDING`` of a queue."""
     source, chunk = keys.parse_numbered(key, keys.PENDING)
-    records = decode_chunk(source, chunk, value or b"")
+    records = [record_of(source, chunk, state) for state in sorted(states_in(value or b""))]
     return {(source.partition, each.offset): each for each in records}
 
 

@@ -40,7 +40,6 @@ from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Other
 from quorumlog.ports import Disk
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
-from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
 from quorumlog.status.gossip_view import WORKERS_TAG
 
@@ -50,7 +49,6 @@ _ID_DIGITS: Final = 12
 """The random digits in the id of a further worker. They are few, because that id also has the id of
 worker 0, and all gossip tags of a node must fit into 512 bytes."""
 
-_log = get_logger(__name__)
 
 _STARTING_S: Final = 10.0
 """After this time, new partitions no longer wait for a worker that has not become ready."""
