@@ -5,7 +5,6 @@ import marshal
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from functools import partial
 from itertools import islice
 
 import pytest
@@ -215,7 +214,7 @@ def test_only_a_guess_warns_and_the_commit_is_made(client, kind, action, ending)
     assert committed(client) == 1
 
 
-@pytest.mark.parametrize("kind", [partial(group, auto_commit_s=None), checkpoint, topics])
+@KINDS
 @pytest.mark.parametrize(("codec", "value"), [(None, b"1"), (JSON, 1)])
 def test_serializers_accept_values_and_empty_polls(client, kind, codec, value):
     with kind(client, codec=codec) as consumer:
@@ -226,13 +225,13 @@ def test_serializers_accept_values_and_empty_polls(client, kind, codec, value):
         assert yaml.safe_dump(consumer.getmany()) == "[]\n"
 
 
-def test_the_values_of_a_checkpoint_are_repeated_after_a_stop(client):
-    with checkpoint(client) as consumer:
-        consumer.next_batch()
-        for _ in consumer.next_batch().values():
+@pytest.mark.parametrize(("is_stopped", "position"), [(False, 5), (True, 0)])
+def test_the_end_of_a_block_finishes_the_values_of_its_only_batch(client, is_stopped, position):
+    with group(client) as consumer:
+        consumer.next_batch().values()
+        if is_stopped:
             consumer.stop()
-            break
-    assert committed(client) == 5
+    assert committed(client) == position
 
 
 async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client):
@@ -241,13 +240,12 @@ async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client
     assert committed(client) == 5
 
 
-@pytest.mark.parametrize("block", [closing, lambda it: it], ids=["close", "with"])
-@pytest.mark.parametrize("batch_count", [1, 2])
-def test_a_job_that_takes_the_values_of_some_batches_commits_them(client, block, batch_count):
-    with block(group(client)) as consumer:
-        for _ in range(batch_count):
-            assert consumer.next_batch().values() == [b"1"] * 5
-    assert committed(client) == 5 * batch_count
+def test_a_bare_close_after_values_warns_and_repeats_the_batch(client):
+    consumer = group(client)
+    consumer.next_batch().values()
+    with pytest.warns(DeprecationWarning, match="not finished"):
+        consumer.close()
+    assert committed(client) == 0
 
 
 @KINDS
@@ -270,9 +268,8 @@ def test_a_named_record_is_not_committed_if_only_a_callback_got_its_failure(clie
     assert committed(client) == 2
 
 
-@pytest.mark.parametrize("block", [closing, lambda it: it], ids=["close", "with"])
-def test_a_failed_loop_over_the_first_values_is_not_committed(client, block):
-    with block(group(client)) as consumer, suppress(KeyError):
+def test_a_failed_loop_over_the_first_values_is_not_committed(client):
+    with closing(group(client)) as consumer, suppress(KeyError):
         for _ in consumer.next_batch().values():
             raise KeyError
     assert committed(client) == 0

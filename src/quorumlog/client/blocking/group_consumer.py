@@ -103,6 +103,7 @@ class SyncGroupConsumer(Generic[V]):
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
+            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception

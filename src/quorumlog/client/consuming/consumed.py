@@ -84,10 +84,9 @@ class ConsumedBatch(_Watchable, Generic[V]):
             CodecUnavailable: the batch is compressed, and the library for it is not installed.
             UndecodableValue: the consumer's codec cannot decode a value.
         """
-        values, handling = self._values(), self._watcher()
-        return values if handling is None else handling.list_of_values(values)
-
-    def _values(self) -> list[V]:
+        # Not a subclass of list, which serializers such as PyYAML refuse.
+        if (handling := self._watcher()) is not None:
+            handling.has_plain_list = True
         if self.codec is not None:
             return [record.value for record in self._records()]
         if (records := self._shared_records()) is not None:

@@ -70,34 +70,30 @@ UNFINISHED: Final = Ending(is_interrupted=True, has_finished=False, is_guess=Fal
 class Handling:
     """What a consumer knows about the code that handles its records."""
 
-    def __init__(self, *, commits_at_close: bool = False) -> None:
-        self._commits_at_close = commits_at_close
+    def __init__(self) -> None:
         self._reader: object = None
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
         self._loops: list[_Loop] = []
-        self._has_plain_list = False
-        """The program has got plain ``values`` since its last read. Their loops are not seen."""
+        self.batch_count = 0
+        self.has_plain_list = False
+        """The program has called ``values`` since its last read. Loops over those are not seen."""
 
     def note_read(self, reader: object) -> None:
         """The task or thread ``reader`` asks for more records, so it has finished the others."""
         self._reader = reader
-        self._has_plain_list = False
+        self.has_plain_list = False
         if (feed := current_feed.get()) is not None:
             feed.note_input()
         self._outer_error = sys.exception()
         if self._loops:
             self._loops = [loop for loop in self._loops if not loop.exit]
 
-    def list_of_values(self, values: list[T]) -> list[T]:
-        """Serializers such as PyYAML refuse a subclass of list, so ``values`` stays plain unless
-        a normal close has to commit it."""
-        if not self._commits_at_close:
-            self._has_plain_list = True
-            return values
-        watched = self.new_list()
-        watched += values
-        return watched
+    def note_block_end(self, *, is_stopped: bool) -> None:
+        """The ``with`` block ends without an exception. That finishes the values of an only batch,
+        or a job that takes one in each run would never advance."""
+        if self.batch_count == 1 and not is_stopped:
+            self.has_plain_list = False
 
     def new_list(self) -> list[Any]:
         """An empty list that notes how loops over it end."""
@@ -117,7 +113,7 @@ class Handling:
         """
         is_reader = self.is_reader(caller)
         is_interrupted = self.is_interrupted(is_stopped)
-        is_unseen = self._has_plain_list or not _sees_loops()
+        is_unseen = self.has_plain_list or not _sees_loops()
         is_in_doubt = is_interrupted or is_unseen or self._has_unread
         has_left_loop = any(loop.exit and loop.rest == () for loop in self._loops)
         return Ending(

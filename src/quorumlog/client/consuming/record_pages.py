@@ -192,6 +192,7 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
         batch, after = page.batch_at(page.position.returned)
         if handling is not None:
             object.__setattr__(batch, "_handling", handling)
+            handling.batch_count += 1
         page.position.returned = after
         return batch
 

@@ -85,7 +85,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         member.close_with(self)
         self._callbacks = callbacks
         self._cursor = member.cursor
-        self._handling = Handling(commits_at_close=member.commits_automatically)
+        self._handling = Handling()
         self._pacer = Pacer()
         self._closing = asyncio.Lock()
         self._closer: object = None
@@ -99,6 +99,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
+            self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             await self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
