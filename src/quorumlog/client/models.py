@@ -10,9 +10,9 @@ A *chunk* is records of one ``submit_many`` call that are acknowledged or fail t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
-import quorumlog
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
@@ -294,5 +294,5 @@ if not TYPE_CHECKING:  # a type checker would accept every name
     def __getattr__(name: str) -> type:
         """Pickles of releases up to 0.5 name this module for the classes of ``admin/models.py``."""
         if name.endswith("Info") or name == "ClusterSettings":
-            return getattr(quorumlog, name)
+            return getattr(import_module("quorumlog.client.admin.models"), name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
