@@ -277,7 +277,7 @@ class TableService:
     def _result(self, outcome: "Outcome") -> pb.Result:
         if not isinstance(outcome, QuorumlogError):
             return outcome
-        self._metrics.errors[_WRITE, outcome.reason].value += 1
+        self._metrics.count_error(_WRITE, outcome.reason)
         return _failed(outcome)
 
     def _check_sizes(self, part: pb.Part) -> None:

@@ -344,7 +344,8 @@ class Log(ReadableLog):
                 f"{self._state.directory}: records before {offset} cannot be deleted: only those "
                 f"before {committed} are committed"
             )
-        self._state.advance_start(offset)
+        with self._state.lock:
+            self._state.advance_start(offset)
 
     # Disk work. These methods block.
 

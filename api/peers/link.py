@@ -62,7 +62,7 @@ class PeerLink:
         self.process_id = ""
         """The id of the process at the other end of the stream; empty without a stream."""
         self.address: str | None = None
-        """The address that this node has connected to; None if the other node opened the stream."""
+        """Where this node opened the newest stream; None if the other node opened it."""
         self.last_received_s = 0.0
         self.dropped = 0
         self._queue: deque[tuple[RaftGroupId, Buffer]] = deque()
@@ -130,9 +130,15 @@ class PeerLink:
         if self._stream is not None:
             self._stream.cancel()
 
-    async def run(self, process_id: str, frames: FrameStream, handler: FrameHandler) -> None:
+    async def run(
+        self,
+        process_id: str,
+        frames: FrameStream,
+        handler: FrameHandler,
+        address: str | None = None,
+    ) -> None:
         """Send and receive messages until the stream breaks. A newer stream replaces an older
-        one."""
+        one. ``address`` is where this node has opened it; None: the other node has."""
         while (previous := self._stream) is not None:
             # Two calls can wait here for the same stream. The second one then also replaces the
             # stream of the first.
@@ -140,7 +146,7 @@ class PeerLink:
             await asyncio.wait([previous])
             if self._stream is previous:
                 self._forget_stream()
-        self.process_id = process_id
+        self.process_id, self.address = process_id, address
         stream = asyncio.create_task(self._carry(frames, handler))
         self._stream = stream
         _log.info("peer_connected", peer=self.peer)

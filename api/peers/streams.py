@@ -356,16 +356,16 @@ class GrpcPeers:
                 partial(_log_no_tcp, link.peer),
                 self._certificates,
             )
-            link.address = address
             try:
-                await self._carry(link, reply.hello.process_id, stream)
+                await self._carry(link, reply.hello.process_id, stream, address)
             finally:
-                link.address = None
                 await stream.wait_closed()
 
-    async def _carry(self, link: PeerLink, process_id: str, stream: SwitchingStream) -> None:
+    async def _carry(
+        self, link: PeerLink, process_id: str, stream: SwitchingStream, address: str | None = None
+    ) -> None:
         try:
-            await link.run(process_id, stream, self._handler)
+            await link.run(process_id, stream, self._handler, address)
         except ProtocolError as error:
             _log.warning("peer_sent_garbage", peer=link.peer, error=str(error))
         except _BREAKS as error:

@@ -112,7 +112,7 @@ class Method:
             if rule.lists_topics:
                 response = call.with_visible_topics(response)
         except BaseException as error:
-            self._requests.errors[self.path, reason_of(error, caller)].value += 1
+            self._requests.count_error(self.path, reason_of(error, caller))
             raise
         finally:
             self._requests.durations[self.path].observe(perf_counter() - arrived_s)
@@ -145,7 +145,7 @@ class Method:
             # Callers end streams by cancelling them. The services count the single requests.
             reason = reason_of(error, caller)
             if reason != CANCELLED and not isinstance(error, RequestAgain):
-                self._requests.errors[self.path, reason].value += 1
+                self._requests.count_error(self.path, reason)
             raise
         finally:
             count.value -= 1

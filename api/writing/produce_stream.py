@@ -184,7 +184,7 @@ class ProduceStream:
             response.request_id = request_id
             if outcome.cancelled() or outcome.exception() is not None:
                 response.error.CopyFrom(error_message(error_of(outcome)))
-                self._metrics.errors[METHOD, response.error.reason].value += 1
+                self._metrics.count_error(METHOD, response.error.reason)
                 continue
             ack = outcome.result()
             response.base_offset = ack.base_offset

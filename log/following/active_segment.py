@@ -84,12 +84,5 @@ class ActiveSegment:
     def extend(self, mark: Mark, added: Sequence[tuple[int, BatchHeader]]) -> None:
         """Advance to ``mark``. ``added`` comes from ``headers_until``. The caller locks out
         readers."""
-        segment = self.segment
-        for byte_position, header in added:
-            if segment.first_term is None:
-                segment.first_term = header.term
-                segment.first_timestamp_ms = header.timestamp_ms
-            if segment.index is not None:
-                segment.index.add(header, byte_position)
-        segment.end = mark.byte_position
+        self.segment.grow(mark.byte_position, added)
         self.mark = mark

@@ -175,15 +175,13 @@ class FollowedLog:
 
     def advance_commit_floor(self, index: Index) -> None:
         """Record that the batches through ``index`` are committed, which the mark may not say."""
-        state = self._state
-        with state.lock:
-            last_index = Index(state.layout.next_index - 1)
-            state.commit_floor = max(state.commit_floor, min(index, last_index))
+        with self._state.lock:
+            self._state.follow_commit_floor(index)
 
     def committed_offset(self) -> Offset:
         """The offset after the records through the commit floor. May read a header from disk."""
         with self._state.lock:
-            if self._state.commit_floor == self._state.layout.next_index - 1:
+            if self._state.commit_floor == self._state.layout.last_index:
                 return self._state.layout.end_offset
         return self._retry_if_corrupt(self._view.committed_offset)
 
@@ -257,7 +255,7 @@ class FollowedLog:
     def close(self) -> None:
         """Close the files. A second call does nothing."""
         with self._mutex:
-            self._state.is_closed = True
+            self._state.mark_closed()
             self._active.file.close()
             self._files.close()
             if self._journal is not None:
@@ -321,7 +319,7 @@ class FollowedLog:
 
         def advance() -> None:
             active.extend(mark, added)
-            self._state.start_offset = max(self._state.start_offset, mark.start_offset)
+            self._state.advance_start(mark.start_offset)
             self._move_end(active)
 
         with self._state.lock:
@@ -330,8 +328,7 @@ class FollowedLog:
                 advance()
             except BaseException:
                 # A signal handler may have left half an entry in the index, or the old end.
-                if active.segment.index is not None:
-                    active.segment.index = active.segment.index.until(first_new)
+                active.segment.cut_index(first_new)
                 advance()
                 raise
 
@@ -350,9 +347,9 @@ class FollowedLog:
         floor = last.last_index
         if self.is_member:
             before_start = Index(layout.segments[0].first_index - 1)
-            floor = min(max(self._state.commit_floor, mark.commit_floor, before_start), floor)
-        self._state.commit_floor = floor
+            floor = max(mark.commit_floor, before_start)
         layout.follow(last, mark.index, tail)
+        self._state.follow_commit_floor(floor)
 
     def _relist(self, *, is_changed: bool = False, is_cut: bool = False) -> None:
         """List the directory. The caller holds the mutex.
@@ -371,8 +368,8 @@ class FollowedLog:
         for segment in layout.segments:
             self._files.forget(segment.path)
         with self._state.lock:
-            layout.segments = listing.segments
-            self._state.start_offset = max(self._state.start_offset, listing.start_offset)
+            layout.follow_segments(listing.segments)
+            self._state.advance_start(listing.start_offset)
             self._move_end(listing.active)
         if listing.active is not self._active:
             self._active.file.close()
@@ -464,7 +461,7 @@ class FollowedLog:
             active = self._open_active(paths[last], last)
         segments = [Segment(paths[first], first) for first in sealed]
         for segment in segments:
-            segment.is_sealed = True
+            segment.seal()
         header = active.header
         if segments:
             header = read_header(self._disk, segments[0].path)

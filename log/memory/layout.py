@@ -227,6 +227,10 @@ class Layout:
         self.tail = tail
         self.terms = KnownTerms()  # the owner may have truncated the log
 
+    def follow_segments(self, segments: list[Segment]) -> None:
+        """That process has added, removed or replaced segments. :meth:`follow` comes next."""
+        self.segments = segments
+
     def truncate(self, before: BatchHeader, byte_position: int, index: SparseIndex) -> None:
         """Remove all batches after ``before``.
 

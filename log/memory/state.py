@@ -53,13 +53,17 @@ class LogState:
         if index > self.commit_floor:
             self.commit_floor = Index(index)
 
+    def follow_commit_floor(self, index: int) -> None:
+        """Another process owns the log, and has committed ``index``. The floor stays within the
+        batches that this one sees. The caller holds the lock."""
+        self.commit_floor = Index(min(max(self.commit_floor, index), self.layout.last_index))
+
     def advance_start(self, offset: int) -> None:
-        """The records before ``offset`` are deleted."""
-        with self.lock:
-            self.start_offset = Offset(max(offset, self.start_offset))
+        """The records before ``offset`` are deleted. The caller holds the lock."""
+        self.start_offset = Offset(max(offset, self.start_offset))
 
     def mark_closed(self) -> None:
-        """The caller holds the lock."""
+        """A caller that can write holds the lock, so that no append follows its last flush."""
         self.is_closed = True
 
     def fence_for_loss(self, loss: IncompleteLog) -> LogFenced:

@@ -12,7 +12,7 @@ The file is preallocated with zeros. A sealed segment, which is one with a later
 its last batch.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -99,6 +99,22 @@ class Segment:
             self.first_timestamp_ms = first.timestamp_ms
         # Set last, because it tells threads without the lock that the rest is loaded.
         self._header = header
+
+    def grow(self, end: int, added: Sequence[tuple[int, BatchHeader]]) -> None:
+        """Another process has written its file up to ``end``. ``added`` has byte positions and
+        headers of some of the new batches."""
+        for byte_position, header in added:
+            if self.first_term is None:
+                self.first_term = header.term
+                self.first_timestamp_ms = header.timestamp_ms
+            if self.index is not None:
+                self.index.add(header, byte_position)
+        self.end = end
+
+    def cut_index(self, from_index: int) -> None:
+        """Drop the entries of the index from batch ``from_index`` on."""
+        if self.index is not None:
+            self.index = self.index.until(from_index)
 
     def seal(self) -> None:
         """A later segment is on disk. The index is loaded from its file from now on."""

@@ -142,7 +142,7 @@ class Recorder:
     def request_ended(self, method: str, duration_s: float, reason: str = "") -> None:
         self.requests.durations[method].observe(duration_s)
         if reason:
-            self.requests.errors[method, reason].value += 1
+            self.requests.count_error(method, reason)
 
     def producer_began(self, producer: Buffering, topic: str) -> None:
         self._producers[producer] = self._topic(topic)

@@ -261,7 +261,7 @@ class Call:
 
     def failed(self, error: QuorumlogError) -> Code:
         """Count the error of a part of the request, and return its code for a topic."""
-        self.node.requests.errors[self.path, error.reason].value += 1
+        self.node.requests.count_error(self.path, error.reason)
         self._note_lost_login(error)
         if isinstance(error, CodecUnavailable):
             self._warn_of_codec(error)

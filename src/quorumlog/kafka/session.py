@@ -280,7 +280,7 @@ class Session:
         try:
             answer = sasl_authenticate.authenticate(self._node.gate, self._peer, frame)
         except QuorumlogError as error:
-            self._node.requests.errors[sasl_authenticate.API.path, error.reason].value += 1
+            self._node.requests.count_error(sasl_authenticate.API.path, error.reason)
             raise
         self._peer.sends_bare_token = self._peer.login is not None
         return len(answer).to_bytes(_SIZE_BYTES) + answer
@@ -307,7 +307,7 @@ class Session:
             checked = self._admit(api.path, api.rule)
             request = read_request(api.request, header, reader)
         except QuorumlogError as error:
-            node.requests.errors[api.path, error.reason].value += 1
+            node.requests.count_error(api.path, error.reason)
             raise
         call = Call(
             node,

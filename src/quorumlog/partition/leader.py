@@ -242,10 +242,7 @@ class ClientStateHandler:
             self.admit(led, fencing_token)
         command = SetCheckpoint(name, Offset(offset), rewind)
         outcome = self._propose(led, command)
-        previous_id = 0
-        if consumer_id:
-            previous_id = led.machine.last_consumers.get(name, 0)
-            led.machine.last_consumers[name] = consumer_id
+        previous_id = led.machine.note_consumer(name, consumer_id) if consumer_id else 0
         client_state = await self._committed(outcome)
         return CheckpointAck(client_state.checkpoints[name], previous_id)
 
@@ -256,7 +253,7 @@ class ClientStateHandler:
         check_checkpoint_name(name)
         led = self._lead(topic, partition, topic_id)
         outcome = self._propose(led, ForgetCheckpoint(name))
-        led.machine.last_consumers.pop(name, None)
+        led.machine.forget_consumer(name)
         await self._committed(outcome)
 
     async def client_state(

@@ -86,7 +86,7 @@ class PartitionMachine:
         self.client_state = EMPTY
         self.compaction = NOT_COMPACTED
         self.catalog: Catalog | None = None
-        self.last_consumers: dict[str, int] = {}
+        self._last_consumers: dict[str, int] = {}
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self.epochs = LeaderEpochs()
         self.traffic = Traffic()
@@ -338,14 +338,21 @@ class PartitionMachine:
         if header.kind is _RECORDS:
             self._proposed_index = header.index
             self.pending.appended(header)
-            traffic = self.traffic
-            traffic.appended_records += header.record_count
-            traffic.appended_bytes += header.body_length
+            self.traffic.count_append(header.record_count, header.body_length)
+
+    def note_consumer(self, checkpoint: str, consumer_id: int) -> int:
+        """A consumer commits ``checkpoint``. Returns the id of the one before it, or 0."""
+        previous_id = self._last_consumers.get(checkpoint, 0)
+        self._last_consumers[checkpoint] = consumer_id
+        return previous_id
+
+    def forget_consumer(self, checkpoint: str) -> None:
+        self._last_consumers.pop(checkpoint, None)
 
     def leadership_lost(self) -> None:
         self.pending.clear()
         self.transactions.leadership_lost()
-        self.last_consumers.clear()
+        self._last_consumers.clear()
         self.watchers.tell()
         self.selections.interrupt()
         self._appended_client_state = None

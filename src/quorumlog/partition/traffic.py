@@ -26,6 +26,10 @@ class Traffic:
     _taken: dict[str, Counts] = field(default_factory=dict)
     """The counts at the last :meth:`take` of each reader."""
 
+    def count_append(self, records: int, size_bytes: int) -> None:
+        self.appended_records += records
+        self.appended_bytes += size_bytes
+
     def count_fetch(self, records: int, size_bytes: int) -> None:
         """``records`` counts offsets, so it may include the billions that a recovery skips."""
         if records < _MAX_FETCHED_RECORDS:
@@ -45,7 +49,6 @@ class Traffic:
         """Add what ``other`` has counted since the metrics last took its counts."""
         if counts := other.take("metrics"):
             appended_records, appended_bytes, fetched_records, fetched_bytes = counts
-            self.appended_records += appended_records
-            self.appended_bytes += appended_bytes
+            self.count_append(appended_records, appended_bytes)
             self.fetched_records += fetched_records
             self.fetched_bytes += fetched_bytes

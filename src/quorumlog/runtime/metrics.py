@@ -130,6 +130,9 @@ class RequestMetrics:
         """By method and reason."""
         self.open_streams: Counts[str] = Counts()
 
+    def count_error(self, method: str, reason: str) -> None:
+        self.errors[method, reason].value += 1
+
     def collect(self, samples: Samples, durations: Family, errors: Family) -> None:
         for method, histogram in self.durations.copy().items():
             samples.set(durations, histogram, method.removeprefix("/"))

@@ -252,7 +252,7 @@ class PartitionReader(Generic[V]):
             except QuorumlogError as error:
                 failure = error
             if self._metrics is not None and address:
-                self._metrics.requests.errors[_METHOD, failure.reason].value += 1
+                self._metrics.requests.count_error(_METHOD, failure.reason)
             if not self._has_failed:
                 backoff.reset()
             self._has_failed = True

@@ -53,7 +53,7 @@ async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthentic
     try:
         answer = authenticate(gate, peer, request.auth_bytes)
     except PermissionDenied as error:
-        call.node.requests.errors[call.path, error.reason].value += 1
+        call.node.requests.count_error(call.path, error.reason)
         peer.is_refused = True
         return SaslAuthenticateResponse(
             error_code=Code.SASL_AUTHENTICATION_FAILED, error_message=str(error)
