@@ -133,7 +133,7 @@ class BatchHeader:
     @property
     def last_index(self) -> Index:
         """Equal to ``index``, except for a GAP."""
-        return Index(self.index + self.index_count - 1)
+        return self.index if self.index_count == 1 else Index(self.next_index - 1)
 
     @property
     def next_offset(self) -> Offset:

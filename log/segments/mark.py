@@ -42,7 +42,8 @@ MARKS_END: Final = SlotPair(_MAGIC, MARKS_START, _MARK.size).end
 """The byte position after the pages of the mark."""
 
 
-@dataclass(frozen=True, slots=True)
+# Never changed, but not frozen: a flush creates one, and a frozen one is slow to create.
+@dataclass(slots=True, unsafe_hash=True)
 class Mark:
     """How far a segment is known to be durable.
 

@@ -93,6 +93,13 @@ async def test_a_broken_stream_is_reconnected() -> None:
         assert await asyncio.wait_for(b.received.get(), 10) == ("a", RaftGroupId(7), b"again")
 
 
+async def test_only_the_node_that_opened_a_stream_knows_its_address() -> None:
+    async with two_peers() as (a, b):
+        await connected(a, b)
+        assert a.transport._links[b.node_id].address == b.address
+        assert b.transport._links[a.node_id].address is None
+
+
 @simulated
 async def test_an_absent_node_is_called_rarely_and_at_once_when_it_returns() -> None:
     calls, absent = [], {"b", "c"}
