@@ -33,7 +33,7 @@ from quorumlog.types import Index, Offset, Term
 T = TypeVar("T")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Flushed:
     """The last batch that is as durable as the ``fsync`` setting promises."""
 
