@@ -141,6 +141,6 @@ def work_blocking(
     try:
         work_in_threads(source, handler, options, stop, background)
     finally:
-        background.close(asyncio.sleep(0))
+        background.close(asyncio.sleep(0))  # nothing has to run before the loop ends
         reading.shutdown()
         source.restore()
