@@ -128,7 +128,7 @@ def test_a_run_has_the_bytes_of_its_batches_alone(checked, name):
     with counted_calls() as calls:
         translated(data)
     assert not calls["_convert"]
-    assert calls["Work.ends_slice"] == 1
+    assert calls["WorkMeter.ends_slice"] == 1
 
 
 @pytest.mark.parametrize("name", UNUSUAL)

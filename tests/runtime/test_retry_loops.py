@@ -18,6 +18,8 @@ NOT_RETRIED = {
     "src/quorumlog/kafka/appending.py",
     "src/quorumlog/kafka/requests/fetch.py",
     "src/quorumlog/kafka/unanswered.py",
+    # It fences the replica, and continues with the others.
+    "replication/pipeline.py",
     # The leader is asked instead.
     "src/quorumlog/client/consuming/follower_reads.py",
     # A node that stops hands over its leaderships for a limited time, and must then close.

@@ -55,6 +55,8 @@ class Hosts:
         with (
             patch.object(grpc.aio, "insecure_channel", lambda to, options: _Channel(self, to)),
             patch.object(self.medium.network.loop, "create_connection", self._connect),
+            # These channels have no threads that a close would have to wait for, in real time.
+            patch("quorumlog.client.grpc_transport._COMPLETION_S", 0.0),
         ):
             yield
 
