@@ -48,6 +48,7 @@ EXCEPTIONS: Final[Exceptions] = {
         "cli/work.py": "the command's own process must stop in time while handlers compute",
         "local/directory.py": _NODE,
         "local/process.py": _NODE,
+        "node/loop_watch.py": _NODE,
         "node/main.py": _NODE,
         "runtime/collector.py": _NODE,
         "protocol/surroundings.py": "defines a function that is banned below",

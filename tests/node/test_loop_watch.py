@@ -1,5 +1,7 @@
 import asyncio
 import queue
+import subprocess
+import sys
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -33,3 +35,28 @@ async def test_a_step_is_named_while_it_blocks_the_loop(monkeypatch):
     assert event == "loop_blocked"
     assert "endless_step" in values["step"]
     assert values["late_s"] >= 0.1
+
+
+_NAMES_STEPS_WHILE_THREADS_START = """
+import gc, threading, time
+from quorumlog.node.loop_watch import _step_of
+
+def start_threads():
+    while True:
+        thread = threading.Thread()
+        thread.start()
+        thread.join()
+
+threading.Thread(target=start_threads, daemon=True).start()
+# As in a node, a collection runs Python code, during which other threads can take the GIL.
+gc.callbacks.append(lambda *_: time.sleep(0.0001))
+gc.freeze()
+gc.set_threshold(1)
+for _ in range(300):
+    assert _step_of(threading.get_ident())
+assert gc.isenabled()
+"""
+
+
+def test_naming_a_step_does_not_deadlock_with_the_garbage_collector():
+    subprocess.run([sys.executable, "-c", _NAMES_STEPS_WHILE_THREADS_START], check=True, timeout=60)

@@ -1,6 +1,7 @@
 """Measures how late the event loop of a node runs its timers, and names the code that blocks it."""
 
 import asyncio
+import gc
 import sys
 import threading
 import time
@@ -18,6 +19,8 @@ _INTERVAL_S: Final = 0.1
 _BLOCKED_S: Final = 0.1
 _LOG_INTERVAL_S: Final = 10.0
 _NAMED_FUNCTIONS: Final = 6
+
+_reading_stacks: Final = threading.Lock()
 
 
 class LoopWatch:
@@ -54,7 +57,7 @@ class LoopWatch:
     def _watch(self, loop_thread: int) -> None:
         limit = RateLimit(_LOG_INTERVAL_S)
         wait_s = _BLOCKED_S
-        while not self._closed.wait(wait_s):
+        while not self._closed.wait(wait_s) and not self._loop.is_closed():
             now_s = time.monotonic()
             late_s = now_s - self._due_s
             if late_s < _BLOCKED_S:
@@ -67,7 +70,16 @@ class LoopWatch:
 
 def _step_of(thread: int) -> str:
     """The innermost functions that ``thread`` is in, each before its caller."""
-    stack = walk_stack(sys._current_frames().get(thread))
+    # Python 3.11 may collect garbage while it holds the lock of its list of threads. A thread that
+    # starts or ends meanwhile waits for that lock with the GIL, which stops the process for ever.
+    with _reading_stacks:
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            stack = walk_stack(sys._current_frames().get(thread))
+        finally:
+            if was_enabled:
+                gc.enable()
     return " < ".join(
         f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}:{line}"
         for frame, line in islice(stack, _NAMED_FUNCTIONS)
