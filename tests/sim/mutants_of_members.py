@@ -282,6 +282,7 @@ MEMBER_MUTANTS: Final = (
         "_reconcile_group",
         _reassignment_reported_too_early,
         30,
+        shape=_with_moves,
     ),
     Mutant(
         "a move leaves no majority with the records",
