@@ -171,9 +171,8 @@ def test_a_class_whose_events_expire_is_refused_when_it_is_registered(annotation
         EventTypes().add(pydantic.create_model("Model", x=(annotation, ...)), "event")
 
 
-@pytest.mark.filterwarnings("error")
+@pytest.mark.filterwarnings("error", "ignore:.*will not equal the appended one")
 @pytest.mark.parametrize("value", [1, (1, 2)])
-@pytest.mark.filterwarnings("ignore:.*will not equal the appended one")
 def test_the_check_does_not_warn_of_deprecated_fields(value: Any) -> None:
     event = model(Any, value, pydantic.Field(deprecated="use another field"))
     assert types_for(event).encode(None, event).value

@@ -78,6 +78,8 @@ class Sweep:
     def __call__(self, target: Any) -> Any:
         if inspect.isroutine(target) or inspect.isclass(target):
             return lambda *arguments, **named: self._call(target, arguments, named)
+        if asyncio.isfuture(target):  # a producer's is a subclass
+            return target
         if type(target).__module__.startswith("quorumlog") and not isinstance(target, tuple | list):
             self.classes.add(type(target))
             return _Swept(self, target)

@@ -42,6 +42,7 @@ def _types(codec: str) -> EventTypes:
 
 
 @pytest.mark.long
+@pytest.mark.filterwarnings("ignore:.*will not equal the appended one")
 def test_events_of_0_2_are_read_as_they_were_appended_and_new_ones_have_the_same_bytes(
     tmp_path: Path,
 ) -> None:
