@@ -67,7 +67,7 @@ def _topics(client: Any, name: str) -> None:
     assert client.fencing_token(name, 0) == 7
     client.append_at(name, 0, 0, [b"a"], fencing_token=7)
     with client.producer(name, fencing_token=7, compression="zstd") as producer:
-        producer.send(b"b", partition=0, timestamp=PAST)
+        producer.send(b"b", partition=0, timestamp=PAST, timeout_s=LONG_S)
         producer.send_many([b"c"], partition=0)
         future = producer.submit(b"d", partition=0, timestamp=-1)
         if not asyncio.isfuture(future):
@@ -92,7 +92,7 @@ def _consumers(client: Any, name: str) -> None:
         consumer.seek(0, 4)
         consumer.resume(0)
         assert consumer.position(0) == 4
-        assert _values(consumer.getmany(LONG_S)) == [b"e"]
+        assert _values(consumer.getmany(LONG_S, max_records=1)) == [b"e"]
         with pytest.raises(TimeoutError):
             consumer.next_batch(SHORT_S)
     with client.multi_topic_consumer(
@@ -162,6 +162,34 @@ def _groups(client: Any, name: str) -> None:
         client.group(name + "-g").reset(name, to, partitions=[0])
 
 
+def _handlers(client: Any, name: str) -> None:
+    name += "-handled"
+    store = client.event_store(name)
+    store.append("a", NewEvent(type="e"))
+    batches = []
+
+    async def handle(batch: Any) -> None:
+        batches.append(batch)
+
+    for open_source in (
+        lambda: client.consumer(name, checkpoint="c", follow=False),
+        lambda: client.consumer(name, group=name + "-g", auto_commit_s=LONG_S, follow=False),
+        lambda: store.subscribe(0),
+    ):
+        with open_source() as source:
+            if isinstance(client.target, AsyncClient):
+                source.work(handle, batch_size=2, follow=False, timeout_s=LONG_S)
+            else:
+                source.work(batches.append, batch_size=2, follow=False)
+    assert [len(batch) for batch in batches] == [1, 1, 1]
+
+
+def _subjects(store: Any) -> None:
+    store.append("a", NewEvent("secret", "e", subject="7"))
+    store.forget(7)
+    assert [event.is_erased for event in store.read("a")] == [True]
+
+
 def _tables(tables: Any, name: str) -> None:
     table = tables.table(name + "-table")
     with table.lease() as lease:
@@ -196,7 +224,7 @@ def _events(store: Any) -> None:
         assert [len(list(read(start))) for start in (PAST, 1, FUTURE)] == [3, 2, 0]
     assert len(list(store.read("a", since=PAST, before=FUTURE))) == 3
     assert len(list(store.read_all(since=0, before=FUTURE))) == 3
-    counts = store.aggregates(int, lambda count, _: count + 1)
+    counts = store.aggregates(int, lambda count, _: count + 1, version=2)
     assert [counts.load("a", as_of=each).state for each in (None, 1, FUTURE)] == [3, 2, 3]
     assert counts.execute("a", lambda _: None, expected=2).state == 3
     if hasattr(store.target, "queue"):
@@ -242,10 +270,13 @@ def _clients(sweep: Sweep, directory: Path) -> None:
             with sweep(cls)(node.address, metrics=sweep(quorumlog.ClientMetrics)()) as client:
                 name = cls.__name__.lower()
                 client.create_topic(name + "-keyed", config={"key_index": True})
-                for tour in (_topics, _consumers, _keys, _groups):
+                for tour in (_topics, _consumers, _keys, _groups, _handlers):
                     tour(client, name)
                 _tables(client, name + "-2")
                 _events(client.event_store(name + "-events", fencing_token=1))
+                _subjects(
+                    client.event_store(name + "-people", subject_keys=directory / f"{name}.keys")
+                )
                 _outbox(sweep, client, directory / f"{name}.db")
                 permissions = sweep(client.target.permissions)
                 permissions.create_token(name, ttl_s=60)
