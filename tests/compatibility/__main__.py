@@ -29,6 +29,7 @@ COMMITS: Final = {
 """The newest first. A test that several releases have runs with the newest of them."""
 
 _REPEATED: Final = "the same in a later release"
+_LISTS: Final = tomllib.loads(Path(__file__).with_name("expected_failures.toml").read_text("utf-8"))
 
 
 class Planner:
@@ -46,6 +47,8 @@ class Planner:
         for name, test in selection.tests():
             if isinstance(test, str):
                 omitted[name] = test
+            elif name in _LISTS["races"]:
+                omitted[name] = f"depends on a race: {_LISTS['races'][name]}"
             elif (fingerprint := selection.fingerprint(test)) in self._fingerprints:
                 omitted[name] = _REPEATED
             else:
@@ -95,9 +98,8 @@ def main() -> int:
 
 
 def _expected_failures() -> dict[str, dict[str, dict[str, str]]]:
-    file = Path(__file__).with_name("expected_failures.toml")
     by_release: dict[str, dict[str, dict[str, str]]] = {release: {} for release in COMMITS}
-    for entry in tomllib.loads(file.read_text("utf-8"))["failure"]:
+    for entry in _LISTS["failure"]:
         for test, error in entry["tests"].items():
             release, _, name = test.partition(" ")
             by_release[release][name] = {"error": error, "reason": entry["reason"]}
