@@ -203,8 +203,8 @@ class Selection:
             for name in filter(_UNDERSCORE.fullmatch, re.findall(r"(?<!self)\.(_\w+)", text)):
                 yield f"internal attributes: {name}"
         if text.endswith(".py"):
-            sibling = module.path.parent / text
-            programs = [name for name, path in self._files.items() if path == sibling]
+            places = module.path.parent / text, self.tree / "tests" / "support" / text
+            programs = [name for name, path in self._files.items() if path in places]
         else:
             programs = [text, f"{text}.__main__"]
         for name in programs:

@@ -295,7 +295,7 @@ def test_an_alias_counts_as_its_value(hint, value, plain):
 
 @pytest.mark.parametrize("hint", [Nested, Nested | str, Many[int]])
 def test_an_alias_that_is_generic_or_contains_itself_is_refused(hint):
-    with pytest.raises(ConfigError, match=r"Data\.x has the type (Nested|Many)"):
+    with pytest.raises(ConfigError, match=r"Data\.x has the type (\w+\.)*(Nested|Many)"):
         written(hint, [])
 
 

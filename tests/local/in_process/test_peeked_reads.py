@@ -214,11 +214,11 @@ def test_a_reader_sees_all_acknowledged_appends_of_another_thread(store, path):
 
 
 def test_a_subject_may_be_erased_during_a_read(client, tmp_path, monkeypatch):
-    store = client.event_store("people", subject_keys=tmp_path / "keys")
-    store.append("s", NewEvent("secret", "Told", subject="ann"), NewEvent("open", "Told"))
-    assert numbers(store) == ["secret", "open"]
-    during_next_read(monkeypatch, lambda: store.forget("ann"))
-    assert numbers(store) == [None, "open"]
+    with client.event_store("people", subject_keys=tmp_path / "keys") as store:
+        store.append("s", NewEvent("secret", "Told", subject="ann"), NewEvent("open", "Told"))
+        assert numbers(store) == ["secret", "open"]
+        during_next_read(monkeypatch, lambda: store.forget("ann"))
+        assert numbers(store) == [None, "open"]
 
 
 @pytest.mark.slow
