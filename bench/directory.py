@@ -21,7 +21,6 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import quorumlog
-from bench.command_calls import count_command
 from bench.commands import (
     SCHEMA,
     ColdRound,
@@ -87,7 +86,6 @@ def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
         "exclusive": partial(_recent_streams, _ON_EXCLUSIVE, "exclusive"),
         "exclusive-cold": _exclusive_cold,
         "bare-log": partial(_recent_streams, on_bare_log, "`open_event_store`"),
-        "calls": _calls,
         "execute-1": partial(_commands, Work.EXECUTE, 1, "0.6 x"),
         "execute-4": partial(_commands, Work.EXECUTE, 4, "1 x"),
         "load-1": partial(_commands, Work.LOAD_AND_APPEND, 1, "0.33 x"),
@@ -143,17 +141,6 @@ def _against_eventsourcing(
         f"({median(peer_rates):,.0f}/s; CPU time: {microseconds(median(peer_cpu_s))}); "
         f"{median_ratio(own_cpu_s, peer_cpu_s):.2f} x its CPU time",
         "at most 0.8 x its CPU time",
-    )
-
-
-def _calls(path: Path, scale: Scale) -> Figure:
-    with ProcessPoolExecutor(1, _SPAWN) as pool:
-        counts = pool.submit(count_command, path, scale.count(_ACCOUNTS // 2)).result()
-    return Figure(
-        "Python calls and thread changes of a load and an append",
-        "exclusive",
-        counts.summary(),
-        is_published=False,
     )
 
 
