@@ -185,9 +185,10 @@ def _handlers(client: Any, name: str) -> None:
 
 
 def _subjects(store: Any) -> None:
-    store.append("a", NewEvent("secret", "e", subject="7"))
-    store.forget(7)
-    assert [event.is_erased for event in store.read("a")] == [True]
+    with store:
+        store.append("a", NewEvent("secret", "e", subject="7"))
+        store.forget(7)
+        assert [event.is_erased for event in store.read("a")] == [True]
 
 
 def _tables(tables: Any, name: str) -> None:
