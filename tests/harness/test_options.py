@@ -93,12 +93,12 @@ def test_each_test_is_in_one_share_and_the_shares_are_even(count):
 @pytest.mark.parametrize(
     ("test", "shares"),
     [
-        ("tests/kafka/test_a.py::test_b", 4),
+        ("tests/kafka/test_a.py::test_b", 1),
         ("tests/upgrade/test_a.py::test_b[0.5]", 4),
         ("tests/upgrade/test_a.py::test_b[0.4]", 1),
     ],
 )
-def test_the_kafka_port_and_the_last_release_are_tested_in_every_share(test, shares):
+def test_upgrades_from_the_last_release_are_tested_in_every_share(test, shares):
     assert sum(Share(k, 4).includes(test) for k in (1, 2, 3, 4)) == shares
 
 

@@ -204,7 +204,7 @@ def test_the_message_copier_aborts_at_random_and_copies_each_record_once(cluster
 
 
 @needs_java
-def test_streams_counts_each_record_once_takes_turns(cluster, tmp_path):
+def test_streams_counts_each_record_once(cluster, tmp_path):
     write_aborted_input(cluster)
     settings = {
         "bootstrap.servers": cluster.kafka_servers,
@@ -228,7 +228,7 @@ def test_streams_counts_each_record_once_takes_turns(cluster, tmp_path):
 
 
 @needs_processor("quix")
-def test_quix_streams_counts_each_record_once_takes_turns(tmp_path):
+def test_quix_streams_counts_each_record_once(tmp_path):
     # Quix Streams asks once for the ends of its partitions, and stops if a leadership has just
     # moved. Its second run starts at about the time when they return to the restarted nodes.
     with cluster_with_topics(**STEADY_LEADERS) as cluster:

@@ -96,7 +96,7 @@ def test_three_nodes_pass():
         check(cluster, PASSING)
 
 
-def test_a_chain_of_transactions_copies_each_record_once_takes_turns():
+def test_a_chain_of_transactions_copies_each_record_once():
     with Cluster(3, kafka="auto") as cluster:
         check(cluster, ["TestTxnEtl"])
 

@@ -169,9 +169,7 @@ def test_one_request_can_name_several_groups():
 # -- many groups -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "count", [100, pytest.param(10_000, marks=pytest.mark.slow, id="10000-takes_turns")]
-)
+@pytest.mark.parametrize("count", [100, pytest.param(10_000, marks=pytest.mark.slow)])
 def test_groups_that_commit_once_take_few_partitions_and_keep_their_positions(count, monkeypatch):
     if count < 1000:
         monkeypatch.setattr(limits, "MAX_OWN_TABLES", 3)

@@ -33,7 +33,9 @@ _ESTIMATES_S: Final = {
     "tests/docs/test_tutorial.py": 30,
     "tests/deploy/test_helm.py": 30,
     "tests/deploy/": 15,
-    "tests/kafka/": 60,
+    "tests/kafka/test_exactly_once.py": 60,
+    "tests/kafka/test_franz_go.py": 60,
+    "tests/kafka/": 10,
     "tests/systems/": 15,
     "tests/year/": 8,
     "tests/cluster/": 8,
@@ -44,8 +46,7 @@ _ESTIMATES_S: Final = {
     "": 4,
 }
 """The seconds of a slow test, by the first entry that its id begins with. Correct an entry if the
-added tests take much longer than the budget. Most of tests/kafka is in every share, and only its
-longest tests can be added."""
+added tests take much longer than the budget."""
 
 _ALSO_TESTED_IN: Final = {
     "log": ("sim", "year", "upgrade"),

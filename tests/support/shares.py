@@ -17,9 +17,8 @@ import pytest
 
 from support import changes
 
-IN_EVERY_SHARE: Final = re.compile(r"tests/kafka/(?!.*takes_turns)|tests/upgrade/.*0[._]5")
-"""These tests do not take turns: the Kafka port, and upgrades from the last release. A very long
-test of the port has ``takes_turns`` in its id."""
+IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]5")
+"""Upgrades from the last release do not take turns."""
 
 _WEIGHTS = pytest.StashKey[dict[str, Fraction]]()
 _COMMIT = pytest.StashKey[str]()
