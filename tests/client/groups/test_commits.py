@@ -1,11 +1,20 @@
 """The positions that a consumer of a group stores."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 
-from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, Unavailable, UndecodableValue
+from quorumlog import (
+    JSON,
+    Closed,
+    InvalidArgument,
+    OffsetOutOfRange,
+    Unavailable,
+    UndecodableValue,
+    connect,
+)
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fill, positions, records_of, send
 from support.last_tombstones import remove_last_tombstones
@@ -65,6 +74,27 @@ async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, c
                 await asyncio.wait([task])
         assert (await positions(client, group), revoked) == ([position], [])
         await asyncio.gather(task, return_exceptions=True)
+
+
+@on_nodes(1)
+async def test_a_close_calls_back_for_a_reader_that_was_cancelled(cluster, client):
+    async def read():
+        async for record in consumer:
+            buffer.append(record.offset)
+            await asyncio.sleep(1)
+
+    async def flush(_):
+        stored.extend(buffer)
+        await consumer.commit()
+
+    await two_batches(client)
+    buffer, stored = [], []
+    async with client.group_consumer("in", "g", on_revoked=flush) as consumer:
+        task = asyncio.create_task(read())
+        await until(lambda: len(buffer) == 2)
+        task.cancel()
+        await asyncio.wait([task])
+    assert (await positions(client, "g"), stored) == ([1], [0, 1])
 
 
 @on_nodes(1)
@@ -198,3 +228,17 @@ async def test_a_member_reports_a_dead_cluster_and_then_continues_at_its_commit(
         cluster.restart(node)
         await asyncio.sleep(10)
         assert (await anext(consumer)).offset == 3
+
+
+def test_a_close_that_cannot_call_back_says_that_it_commits_nothing(caplog):
+    with connect("memory:") as client:
+        client.create_topic("in")
+        with client.producer("in") as producer:
+            producer.send_many([b"a", b"b"])
+        for group, count in (("finished-none", 1), ("finished-one", 2)):
+            consumer = client.group_consumer("in", group, auto_commit_s=600, on_revoked=print)
+            with consumer, ThreadPoolExecutor(1) as reader:
+                for _ in range(count):
+                    reader.submit(next, consumer).result()
+    [line] = [each for each in caplog.messages if "commit_skipped" in each]
+    assert "finished-one" in line

@@ -10,6 +10,7 @@ It reads bytecode, because Python does not tell an iterator why its loop has end
 interpreter where that fails, every close is in doubt.
 """
 
+import asyncio
 import inspect
 import sys
 import threading
@@ -103,6 +104,11 @@ class Handling:
 
     def is_reader(self, caller: object) -> bool:
         return caller == self._reader
+
+    @property
+    def has_task_ended(self) -> bool:
+        """Whether the last reader was a task that has ended, so that it handles no record now."""
+        return isinstance(self._reader, asyncio.Task) and self._reader.done()
 
     def ending(self, caller: object, *, is_stopped: bool, is_commit_due: bool) -> Ending:
         """Judge a ``close`` in the task or thread ``caller``.

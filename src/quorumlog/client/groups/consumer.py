@@ -159,8 +159,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
             return True
         # Automatic commits may have passed records that only the callback stores. Without them,
         # it is safer to skip a callback that would commit after a failure.
-        is_wanted = self._member.commits_automatically or not ending.is_interrupted
-        return is_wanted and self._handling.is_reader(caller)
+        is_reader = self._handling.is_reader(caller)
+        if self._member.commits_automatically:
+            return is_reader or self._handling.has_task_ended
+        return is_reader and not ending.is_interrupted
 
     @property
     def assignment(self) -> list[TopicPartition]:

@@ -77,11 +77,14 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
     from quorumlog.handlers.source import Source as WorkSource
+
+_log = get_logger(__name__)
 
 _STEP_S: Final = 0.05
 """The longest interval of ``step``, which checks the lease, and lets the client renew it even if
@@ -519,6 +522,9 @@ class Member(Generic[V]):
             return positions
         # The program may buffer records until `on_revoked`, and another task may read during it.
         flushed = self._last_positions if has_revoked else {}
+        if not has_revoked and any(at != owned.committed for owned, at in positions.items()):
+            reason = "the consumer was closed without a completed call of on_revoked"
+            _log.warning("commit_skipped", group=self.group, reason=reason)
         return {
             owned: min(position, flushed[owned])
             for owned, position in positions.items()
