@@ -89,3 +89,13 @@ def test_the_root_logger_is_served_without_the_private_list_of_handlers(monkeypa
         patch.setattr(logging, "_handlerList", None)
         with closing(log_relay.HandlerGuard()):
             assert len(handler.filters) == 1
+
+
+def test_a_handler_that_outlasts_a_new_configuration_is_served(monkeypatch):
+    handler = Gated()
+    monkeypatch.setattr(logging.getLogger("quorumlog.test"), "handlers", [handler])
+    monkeypatch.setattr(logging, "_handlerList", [])  # as `dictConfig` leaves it
+    monkeypatch.setattr(log_relay, "_guards", set())
+    with closing(log_relay.HandlerGuard()):
+        assert len(handler.filters) == 1
+    assert handler.filters == []

@@ -68,9 +68,8 @@ class HandlerGuard:
 
     def close(self) -> None:
         _guards.discard(self)
-        for reference in list(_all_handlers()):
-            handler = reference()
-            if handler is not None and _has_filter(handler):
+        for handler in _all_handlers():
+            if _has_filter(handler):
                 others = [each for each in handler.filters if not isinstance(each, _Filter)]
                 if _guards:  # only now, because another thread may just have opened one
                     return
@@ -80,26 +79,35 @@ class HandlerGuard:
 def guard_handlers() -> None:
     """Add the filter to new handlers. Call this before waiting for a thread that relays, and before
     logging in one. Without a new handler, it costs one comparison."""
-    if _guards and _all_handlers()[-1:] != _newest_handler:
+    if _guards and _listed_handlers()[-1:] != _newest_handler:
         _add_filters()
 
 
-def _all_handlers() -> list[ref[logging.Handler]]:
+def _listed_handlers() -> list[ref[logging.Handler]]:
     """Return the handlers, the newest last. ``logging`` has no public list, and a walk over all
-    loggers is too slow. Should its private list go, the root logger's handlers still work."""
+    loggers is too slow for each call. Should its private list go, only the root is watched."""
     handlers: list[ref[logging.Handler]] | None = getattr(logging, "_handlerList", None)
     return [ref(each) for each in logging.root.handlers] if handlers is None else handlers
 
 
+def _all_handlers() -> Iterator[logging.Handler]:
+    """Some occur twice. ``dictConfig`` empties the list, but other loggers keep their handlers."""
+    for reference in list(_listed_handlers()):
+        if (handler := reference()) is not None:
+            yield handler
+    for logger in (logging.root, *logging.root.manager.loggerDict.copy().values()):
+        if isinstance(logger, logging.Logger):
+            yield from [each for each in logger.handlers if isinstance(each, logging.Handler)]
+
+
 def _add_filters() -> None:
     global _newest_handler
-    handlers = list(_all_handlers())
-    for reference in handlers:
-        handler = reference()
-        if handler is not None and _needs_filter(handler):
+    newest = _listed_handlers()[-1:]
+    for handler in _all_handlers():
+        if _needs_filter(handler):
             # First, so that the other filters run once. A new list, as threads may be in the old.
-            handler.filters = [_Filter(reference), *handler.filters]
-    _newest_handler = handlers[-1:]
+            handler.filters = [_Filter(ref(handler)), *handler.filters]
+    _newest_handler = newest
 
 
 def _has_filter(handler: logging.Handler) -> bool:
