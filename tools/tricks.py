@@ -40,7 +40,7 @@ EXCEPTIONS: Final[Exceptions] = {
         "eventstore/aggregates/fingerprint.py": _SNAPSHOTS,
     },
     "heap scans": {
-        "net/grpc_use.py": "gRPC works after a fork only if closed channels were collected",
+        "net/grpc_use.py": "a fork must follow the collection of closed channels, and keep others",
         "testing/fork_server.py": _FORK_SERVER,
     },
     "tuning": {

@@ -258,3 +258,20 @@ def test_forked_processes_can_use_grpc_or_raise_an_error() -> None:
         "Unavailable",
     ], ended.stderr
     assert ended.returncode == 0
+
+
+def test_a_forked_process_can_drop_a_channel_of_the_program(tmp_path: Path) -> None:
+    program = """
+import asyncio, os, signal, sys, grpc, quorumlog.net.channels
+
+async def connect():
+    return grpc.aio.insecure_channel("unix:unused")
+
+channel = asyncio.run(connect())
+if not os.fork():
+    signal.alarm(30)
+    del channel
+    sys.exit()
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)

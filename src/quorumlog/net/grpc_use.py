@@ -88,7 +88,12 @@ class _Fork:
         # A server that forks without Python's hooks has not called `before`.
         if self._was_in_use or is_grpc_in_use():
             self.is_damaged = True
-            self._inherited += _objects
+            # Only the heap has the program's objects, and it omits ours after `gc.freeze`.
+            self._inherited += (*_objects, *filter(_is_from_grpc, gc.get_objects()))
+
+
+def _is_from_grpc(value: object) -> bool:
+    return str(getattr(type(value), "__module__", "")).startswith("grpc.")
 
 
 def _poller_thread() -> threading.Thread | None:
