@@ -24,7 +24,8 @@ def test_encodings_and_line_ends_do_not_matter(encoding, end, monkeypatch):
 
 def test_joined_and_empty_files_leave_no_marks():
     assert values_in("a\r\n".encode("utf-8-sig") * 2 + b"\x1a") == [b"a", b"a"]
-    assert values_in("".encode("utf-8-sig")) == []
+    for encoding in ("utf-8-sig", "utf-16", "utf-32"):
+        assert values_in("".encode(encoding)) == []
 
 
 @pytest.mark.parametrize("data", [b"a\nb\r\nc", b"\xff\xfe\x80\n\xfc", b"a\rb"])

@@ -14,7 +14,7 @@ from quorumlog.files.source import READ_BYTES, Source
 from quorumlog.files.text import encoding_of, is_binary, not_text
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 
-_NO_LAST_LINES: Final = (codecs.BOM_UTF8, b"\x1a")
+_NO_LAST_LINES: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, b"\x1a")
 """An empty file of Notepad, and the Ctrl-Z with which ``copy`` ends the files that it joins."""
 
 
