@@ -26,7 +26,6 @@ from quorumlog.net.tls.authority import Authority
 from quorumlog.net.tls.settings import VARIABLES
 
 _PARTITIONS: Final = 6
-_RUN_S: Final = 1.0
 _CLUSTERS: Final = ((3, 1), (3, 4), (3, 16), (15, 4))
 """The number of nodes, and the workers of each."""
 
@@ -40,15 +39,18 @@ class Work(NamedTuple):
     records: int = 0
     """In a batch."""
     record_bytes: int = 0
+    seconds: float = 10.0
+    """Of a run. A shorter one may omit the writes of segments, which the journal defers."""
 
 
 _WRITES: Final = (
     Work("single records of 100 B", "single", 1, 1, 100),
     Work("100 B, in batches of 100", "small", 2 * _PARTITIONS, 100, 100),
     Work("1 KiB, in batches of 16", "large", 2 * _PARTITIONS, 16, 1024),
-    Work("1 KiB, in batches of 1,000", "bulk", 2 * _PARTITIONS, 1000, 1024),
+    # A longer run would need gigabytes of disk space.
+    Work("1 KiB, in batches of 1,000", "bulk", 2 * _PARTITIONS, 1000, 1024, seconds=1.0),
 )
-_READ: Final = Work("1 KiB, to one consumer", "large")
+_READ: Final = Work("1 KiB, to one consumer", "large", seconds=1.0)
 
 
 def measure_capacity(directory: Path, scale: Scale) -> Report:
@@ -66,7 +68,7 @@ def measure_capacity(directory: Path, scale: Scale) -> Report:
             stack.callback(lambda: runner.run(client.close()))
             for work in _WRITES:
                 runner.run(client.create_topic(work.topic, _PARTITIONS, NODES))
-            run = partial(_run, client, server_pids(directory / name), _RUN_S * scale.factor)
+            run = partial(_run, client, server_pids(directory / name), scale.factor)
             return lambda work: runner.run(run(work))
 
         clusters = (
@@ -106,8 +108,9 @@ def report_of(runs: dict[Work, list[list[float]]], scale: Scale) -> Report:
     )
 
 
-async def _run(client: AsyncClient, pids: list[int], seconds: float, work: Work) -> float:
+async def _run(client: AsyncClient, pids: list[int], share: float, work: Work) -> float:
     """Return the CPU seconds of all nodes for a record."""
+    seconds = share * work.seconds
 
     async def timed(call: Callable[[], Awaitable[int]]) -> float:
         before_s, began_s, records = cpu_s(pids), time.perf_counter(), 0
@@ -133,7 +136,7 @@ async def _run(client: AsyncClient, pids: list[int], seconds: float, work: Work)
         send = partial(send_until, time.perf_counter() + for_s)
         return sum(await asyncio.gather(*map(send, range(len(producers)))))
 
-    await write(seconds / 5)  # opens the streams, and wakes the partitions
+    await write(seconds / 10)  # opens the streams, and wakes the partitions
     cost_s = await timed(partial(write, seconds))
     for producer in producers:
         await producer.close()

@@ -26,7 +26,7 @@ Cell = tuple[System, Load]
 
 _SYSTEMS_OF: Final[dict[Load, Sequence[System]]] = {
     # The many small requests of the tools continue Kafka's warm-up.
-    tools.LOAD: (PORT, KAFKA, KAFKA_DEFAULT),
+    tools.LOAD: (PORT, KAFKA_DEFAULT, KAFKA),
     steady.LOW_RATE: (NATIVE, JETSTREAM),
     steady.ONE_PARTITION: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
     steady.MANY_PARTITIONS: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),

@@ -16,8 +16,6 @@ from bench.peers.processes import server_pids
 
 _PARTITIONS: Final = 12
 _RECORD_BYTES: Final = 1024
-_WARM_UP_SHARE: Final = 0.2
-"""Of the records of a run."""
 
 _TOOL_LIMIT_S: Final = 180.0
 """With fsync, Kafka can take 40 s for a run of the producer."""
@@ -87,9 +85,8 @@ async def measure(load: ToolLoad, nodes: Nodes, system: System, tools: Tools) ->
     """Raises ValueError if a tool has not sent or read all records."""
     topic = f"{system.name}-{load.name}"
     addresses = await nodes.create(topic, _PARTITIONS, on_disk=system.on_disk)
-    warm_up = round(_WARM_UP_SHARE * load.records)
-    records = warm_up + RUNS * load.records
-    await tools.produce(addresses, topic, warm_up)
+    records = (1 + RUNS) * load.records
+    await tools.produce(addresses, topic, load.records)  # warms up the tool and the nodes
     await settle(server_pids(nodes.directory))
     produced = [await tools.produce(addresses, topic, load.records) for _ in range(RUNS)]
 

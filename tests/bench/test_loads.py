@@ -121,10 +121,10 @@ async def test_each_system_gets_the_same_records_and_is_read_for_the_whole_time(
     monkeypatch.setattr(tools, "settle", AsyncMock())
     fake, nodes = AsyncMock(), AsyncMock(directory=tmp_path)
     fake.produce.side_effect = [1, 30, 10, 20]
-    fake.consume.return_value = 240_000
+    fake.consume.return_value = 300_000
     figures = await tools.measure(tools.LOAD, nodes, KAFKA_DEFAULT, fake)
-    assert figures == ToolFigures(240_000, produced_per_s=20, consumed_per_s=240_000)
-    assert sum(call.args[-1] for call in fake.produce.await_args_list) == 240_000
+    assert figures == ToolFigures(300_000, produced_per_s=20, consumed_per_s=300_000)
+    assert sum(call.args[-1] for call in fake.produce.await_args_list) == 300_000
     assert fake.consume.await_count == 1 + 3 * 3
     assert nodes.create.await_args.kwargs == {"on_disk": False}
 
