@@ -11,22 +11,21 @@ The *version* of a record is its number among the records of its key.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from quorumlog.embedded.record_reader import Chunks, Place
+from quorumlog.embedded.record_reader import BaseReader, Chunks, Place
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed
-from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.selectors import Selector, selected
+from quorumlog.log.key_index.selectors import selected
 from quorumlog.scalars import argument
 from quorumlog.types import Offset, VersionedRecord
 
 Chunk = tuple[Sequence[VersionedRecord], Place]
 
 
-class AsyncRecordReader:
+class AsyncRecordReader(BaseReader):
     """A reader of one log, for one task at a time.
 
     A ``read`` that is cancelled has read nothing, and the next one continues.
@@ -48,45 +47,12 @@ class AsyncRecordReader:
                 closed first.
             run: runs a blocking function.
         """
-        self._chunks = chunks
-        self._place = Place(start)
-        self._limit = limit
+        super().__init__(chunks, start, limit, watches)
         self._wait_beyond = wait_beyond
         self._run = run
-        self._watches = watches
-        self._selectors = chunks.selectors
-
-    def filter_by(self, wanted: ReadFilter) -> None:
-        """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
-        self._chunks.wanted = wanted
-        self._limit = partial(Offset, self.end_offset)
-
-    @property
-    def losses(self) -> Sequence[range]:
-        """Only partitions record their losses."""
-        return ()
-
-    def _end_at(self, offset: int) -> None:
-        self._chunks.end_offset = Offset(min(offset, self.end_offset))
-        self._limit = partial(Offset, self.end_offset)
-
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
-        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects. A reader
-        of one key keeps that key as its selector."""
-        self._selectors = self._selectors or selectors
 
     def release(self) -> None:
         """Do nothing, because this reader keeps nothing between two reads."""
-
-    @property
-    def offset(self) -> int:
-        """All records before this offset were read, or are not to be read."""
-        return self._place.offset
-
-    @property
-    def end_offset(self) -> int:
-        """The end of the log when the reader was opened."""
-        return self._chunks.end_offset
 
     async def read(
         self, *, wait: bool, timeout_s: float | None = None

@@ -6,8 +6,8 @@ most of it:
 
 - A :class:`Place` is the whole state of a reader.
 - :class:`Chunks` takes a place, reads from the disk, and returns records and the next place.
-- :class:`RecordReader` keeps the place, and waits at the end of the log. Its twin for asyncio is
-  in ``aio_record_reader.py``.
+- :class:`BaseReader` keeps the place. Its subclass :class:`RecordReader` reads, and waits at the
+  end of the log. The subclass for asyncio is in ``aio_record_reader.py``.
 
 A reader with *selectors* wants only the records of certain keys, prefixes or headers. It waits with
 a watch (``watches.py``), which lets it sleep through all other appends and skip them.
@@ -162,39 +162,17 @@ class Chunks:
         return records, Place(records[-1].offset + 1, version=records[-1].version + 1)
 
 
-class RecordReader:
-    """A reader for threads, which returns the records of a log in order, and then waits for new
-    ones.
-
-    One thread at a time may read, and any thread may call ``stop``.
-    """
+class BaseReader:
+    """A reader's place in the log and its choice of records. Subclasses read and wait."""
 
     def __init__(
-        self,
-        chunks: Chunks,
-        start: int,
-        limit: Callable[[], Offset],
-        wait_beyond: Callable[[int, Callable[[], bool], float | None], bool],
-        wake: Callable[[], None],
-        watches: Watches,
+        self, chunks: Chunks, start: int, limit: Callable[[], Offset], watches: Watches
     ) -> None:
-        """
-        Args:
-            limit: returns the end of the log.
-            wait_beyond: waits until the log has the record at an offset. Returns False if the log
-                is closed or the function is true after a call of ``wake``. Raises TimedOut
-                after the given number of seconds.
-            wake: makes the calls of ``wait_beyond`` check their functions again.
-        """
         self._chunks = chunks
         self._place = Place(start)
         self._limit = limit
-        self._wait_beyond = wait_beyond
-        self._wake = wake
         self._watches = watches
         self._selectors = chunks.selectors
-        self._woken = Event()
-        self._is_stopped = self._is_waiting = False
 
     def filter_by(self, wanted: ReadFilter) -> None:
         """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
@@ -224,6 +202,37 @@ class RecordReader:
     def end_offset(self) -> int:
         """The end of the log when the reader was opened."""
         return self._chunks.end_offset
+
+
+class RecordReader(BaseReader):
+    """A reader for threads, which returns the records of a log in order, and then waits for new
+    ones.
+
+    One thread at a time may read, and any thread may call ``stop``.
+    """
+
+    def __init__(
+        self,
+        chunks: Chunks,
+        start: int,
+        limit: Callable[[], Offset],
+        wait_beyond: Callable[[int, Callable[[], bool], float | None], bool],
+        wake: Callable[[], None],
+        watches: Watches,
+    ) -> None:
+        """
+        Args:
+            limit: returns the end of the log.
+            wait_beyond: waits until the log has the record at an offset. Returns False if the log
+                is closed or the function is true after a call of ``wake``. Raises TimedOut
+                after the given number of seconds.
+            wake: makes the calls of ``wait_beyond`` check their functions again.
+        """
+        super().__init__(chunks, start, limit, watches)
+        self._wait_beyond = wait_beyond
+        self._wake = wake
+        self._woken = Event()
+        self._is_stopped = self._is_waiting = False
 
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
         """The next records. Empty at the end of the log.
