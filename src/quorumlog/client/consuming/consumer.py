@@ -8,7 +8,6 @@ of positions that the cluster stores. ``RecordSource`` has the iteration itself.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Final, Generic
 
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
@@ -39,7 +38,6 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 
@@ -161,7 +159,6 @@ class Consumer(RecordSource[V]):
         self._services = services
         self._options = options
         self._on_closed = on_closed
-        self._tasks = Tasks()
         self._client_state = ClientStateCalls(services.leader_calls, options.request_timeout_s)
         self._topic_id = ANY_TOPIC
         self._committed: dict[int, int] = {}
@@ -181,23 +178,9 @@ class Consumer(RecordSource[V]):
         self._is_count_confirmed = False
         """Whether a node has reported the number of partitions since the last check."""
         self._adding_task: asyncio.Task[None] | None = None
-        self._error: QuorumlogError | None = None
-        self._opening: asyncio.Task[QuorumlogError | None] | None = None
         self._closed = False
         self._seeks: dict[int, Start] = {}
         """Positions of `seek` calls before the consumer was open, by partition."""
-
-    async def __aenter__(self) -> "Consumer[V]":
-        await self.open()
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        await (self.close() if kind is None else self._close())
 
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read. Can be called again.
@@ -210,18 +193,7 @@ class Consumer(RecordSource[V]):
             TopicRecreated: the topic was deleted and created again, and the offsets in ``start`` or
                 the ``topic_id`` belong to the deleted one.
         """
-        self._check_open()
-        if self._is_open:
-            return
-        # In a separate task: the first caller may be cancelled while others wait.
-        if self._opening is None:
-            self._opening = self._tasks.start(self._try_to_begin(), f"open-{self.topic}")
-        opening = self._opening
-        await asyncio.wait([opening])
-        self._check_open()
-        error = opening.result()
-        if error is not None:
-            raise error
+        await self._open_in_task(f"open-{self.topic}")
 
     def _check_open(self) -> None:
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
@@ -364,10 +336,6 @@ class Consumer(RecordSource[V]):
                 continue
             self._update_partition_count(layout.partitions)
             self._is_count_confirmed = False
-
-    def _fail(self, error: QuorumlogError) -> None:
-        self._error = error
-        self._wakeup.notify()
 
     @property
     def topic_id(self) -> str:

@@ -10,8 +10,6 @@ The base class ``RecordSource`` has the iteration. The cursors of the single con
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from types import TracebackType
-from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import Finished, offsets_after
@@ -24,7 +22,6 @@ from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.errors import Closed, InvalidArgument, PermissionDenied, QuorumlogError, UnknownTopic
 from quorumlog.protocol.topic_id import is_newer
 from quorumlog.runtime.affinity import Affinity
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
 
@@ -70,22 +67,7 @@ class MultiTopicConsumer(RecordSource[V]):
         """The consumers in the order of their next turns."""
         self._adding: set[str] = set()
         """The topics that a search has found, and whose consumers are being opened."""
-        self._tasks = Tasks()
-        self._opening: asyncio.Task[QuorumlogError | None] | None = None
-        self._error: QuorumlogError | None = None
         self._is_closed = False
-
-    async def __aenter__(self) -> Self:
-        await self.open()
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        await (self.close() if kind is None else self._close())
 
     @property
     def partitions(self) -> dict[str, tuple[int, ...]]:
@@ -94,17 +76,7 @@ class MultiTopicConsumer(RecordSource[V]):
 
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read, as ``Consumer.open`` does."""
-        self._check_open()
-        if self._is_open:
-            return
-        # In a separate task, which continues if a short time limit of `getmany` ends this call.
-        if self._opening is None:
-            self._opening = self._tasks.start(self._try_to_begin(), "open-topics")
-        opening = self._opening
-        await asyncio.wait([opening])
-        self._check_open()
-        if (error := opening.result()) is not None:
-            raise error
+        await self._open_in_task("open-topics")
 
     def _check_open(self) -> None:
         self._affinity.check_loop(asyncio.get_running_loop())
@@ -187,10 +159,6 @@ class MultiTopicConsumer(RecordSource[V]):
             topic: other for topic, other in self._consumers.items() if other is not consumer
         }
         self._tasks.start(consumer.close(), f"close-{consumer.topic}", is_cleanup=True)
-
-    def _fail(self, error: QuorumlogError) -> None:
-        self._error = error
-        self._wakeup.notify()
 
     async def _close(self) -> None:
         if self._affinity.is_unusable:

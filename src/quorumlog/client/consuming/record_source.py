@@ -10,6 +10,7 @@ import asyncio
 import sys
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
@@ -19,7 +20,7 @@ from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
+from quorumlog.errors import InvalidArgument, QuorumlogError, TimedOut, WrongContext
 from quorumlog.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -30,6 +31,7 @@ from quorumlog.runtime import checks
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import V
 
 if TYPE_CHECKING:
@@ -59,6 +61,9 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._cursor: RecordCursor[V] = RecordCursor()
         self._wakeup = wakeup
         self._pacer = Pacer()
+        self._tasks = Tasks()
+        self._opening: asyncio.Task[QuorumlogError | None] | None = None
+        self._error: QuorumlogError | None = None
         self._is_open = False
         self._handling = Handling()
         self._has_checkpoint = has_checkpoint
@@ -74,9 +79,25 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """The Arrow stream that has begun, until the program has got all its records."""
         self._streaming = asyncio.Lock()
 
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await (self.close() if kind is None else self._close())
+
     @abstractmethod
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read."""
+
+    @abstractmethod
+    async def _try_to_begin(self) -> QuorumlogError | None:
+        """Do the work of :meth:`open`, and reset ``_opening``. Returns the error if it fails."""
 
     @abstractmethod
     def _rewind(self) -> None:
@@ -169,6 +190,25 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         ending = self._ending(asyncio.current_task())
         await self._end(ending)
         ending.warn_of_guess()
+
+    async def _open_in_task(self, task_name: str) -> None:
+        """Open the consumer in a task that all callers share. It continues if the first caller is
+        cancelled, for example by a short timeout of ``getmany``."""
+        self._check_open()
+        if self._is_open:
+            return
+        if self._opening is None:
+            self._opening = self._tasks.start(self._try_to_begin(), task_name)
+        opening = self._opening
+        await asyncio.wait([opening])
+        self._check_open()
+        error = opening.result()
+        if error is not None:
+            raise error
+
+    def _fail(self, error: QuorumlogError) -> None:
+        self._error = error
+        self._wakeup.notify()
 
     @property
     def _is_commit_due(self) -> bool:
