@@ -22,7 +22,7 @@ from quorumlog.client.arguments import names_offset
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.consuming.fetch_calls import FetchedPages, fetch_request, losses_in
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
-from quorumlog.client.keyed import EVENT_PARTITION, SeenOffsets
+from quorumlog.client.keyed import EVENT_PARTITION, RecordPage, SeenOffsets
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.parts import ClientParts
 from quorumlog.errors import (
@@ -129,31 +129,29 @@ class AsyncTopicLog:
     async def _all_records(self, key: bytes) -> list[EncodedRecord]:
         return await self._keyed.all_records(self._topic, key, await self._open())
 
-    async def _oldest(self, key: bytes) -> KeyStart | None:
-        page = await self._keyed.read(
+    async def _key_page(
+        self, key: bytes, *, max_records: int, reverse: bool = False, min_offset: int = 0
+    ) -> RecordPage:
+        """Read the oldest records of ``key``, or with ``reverse`` the newest."""
+        return await self._keyed.read(
             self._topic,
             key,
-            version=0,
-            reverse=False,
-            max_records=1,
-            min_offset=0,
+            version=None if reverse else 0,
+            reverse=reverse,
+            max_records=max_records,
+            min_offset=min_offset,
             topic_id=await self._open(),
         )
+
+    async def _oldest(self, key: bytes) -> KeyStart | None:
+        page = await self._key_page(key, max_records=1)
         if not page.encoded:
             return None
         oldest = page.records[0]
         return KeyStart(oldest.version, oldest.offset, is_tombstone=oldest.value is None)
 
     async def _tail(self, key: bytes, count: int) -> KeyTail:
-        page = await self._keyed.read(
-            self._topic,
-            key,
-            version=None,
-            reverse=True,
-            max_records=count,
-            min_offset=0,
-            topic_id=await self._open(),
-        )
+        page = await self._key_page(key, max_records=count, reverse=True)
         return KeyTail(page.records[::-1], is_whole=page.next_version is None)
 
     async def version_at(self, key: bytes, offset: int) -> int:
@@ -161,28 +159,12 @@ class AsyncTopicLog:
         newest = await self.newest(key)
         if newest is None or newest.offset < offset:
             return 0 if newest is None else newest.version + 1
-        page = await self._keyed.read(
-            self._topic,
-            key,
-            version=0,
-            reverse=False,
-            max_records=1,
-            min_offset=offset,
-            topic_id=await self._open(),
-        )
+        page = await self._key_page(key, max_records=1, min_offset=offset)
         return page.records[0].version if page.encoded else newest.version + 1
 
     async def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
-        page = await self._keyed.read(
-            self._topic,
-            key,
-            version=None,
-            reverse=True,
-            max_records=1,
-            min_offset=0,
-            topic_id=await self._open(),
-        )
+        page = await self._key_page(key, max_records=1, reverse=True)
         return page.records[0] if page.encoded else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
