@@ -20,9 +20,9 @@ from quorumlog.log.format.batch import (
     decode_header,
 )
 from quorumlog.log.format.records import decode_records
-from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity, Span
+from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity
 from quorumlog.log.inspection.examine import begin_of, examine
-from quorumlog.log.inspection.examined import Examined, Task
+from quorumlog.log.inspection.examined import Examined, Task, missing_segment
 from quorumlog.log.inspection.find_logs import is_locked
 from quorumlog.log.inspection.inventory import SegmentFile, take_inventory
 from quorumlog.log.inspection.journal_check import examine_journal, log_end_at
@@ -216,7 +216,7 @@ class _Walk:
         if number and before is not None and before.index < source.first_index:
             if not is_sure:
                 raise SegmentChanged(source.path)
-            yield _missing(source, before, begin_of(self._disk, source))
+            yield missing_segment(source, before, begin_of(self._disk, source))
         if self.is_open and before is not None and before.index != source.first_index:
             before = None
         task = Task(source, before, bound, not behind, self.is_open, with_records=False)
@@ -245,19 +245,6 @@ class _Walk:
             self._last = examined
             if number == 0:
                 self._first = examined
-
-
-def _missing(source: SegmentFile, before: Point, begin: Point | None) -> Finding:
-    return Finding(
-        Severity.DAMAGE,
-        Flaw.MISSING_SEGMENT,
-        source.target,
-        0,
-        f"a segment before it that begins with batch {before.index}",
-        "none",
-        Span(before.index, source.first_index),
-        Span(before.offset, None if begin is None else begin.offset),
-    )
 
 
 def _in_segment(

@@ -110,3 +110,17 @@ class Examined:
 def point_at(mark: Mark) -> Point:
     """What a batch after the mark continues."""
     return Point(Index(mark.index + 1), mark.next_offset, mark.term, mark.timestamp_ms)
+
+
+def missing_segment(source: SegmentFile, before: Point, begin: Point | None) -> Finding:
+    """The gap between ``before`` and ``source``, which starts at ``begin`` if that is known."""
+    return Finding(
+        Severity.DAMAGE,
+        Flaw.MISSING_SEGMENT,
+        source.target,
+        0,
+        f"a segment before it that begins with batch {before.index}",
+        "none",
+        Span(before.index, source.first_index),
+        Span(before.offset, None if begin is None else begin.offset),
+    )

@@ -7,7 +7,7 @@ from typing import Final
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
-from quorumlog.log.inspection.examined import Examined, Progress, Task
+from quorumlog.log.inspection.examined import Examined, Progress, Task, missing_segment
 from quorumlog.log.inspection.inventory import Inventory, SegmentFile, take_inventory
 from quorumlog.log.inspection.log_ends import LogEnds
 from quorumlog.log.inspection.log_report import LogReport, Verified
@@ -177,17 +177,8 @@ class LogWalk:
         before = self._before
         is_first = report.segments == 0
         if before is not None and before.index < source.first_index:
-            finding = Finding(
-                Severity.DAMAGE,
-                Flaw.MISSING_SEGMENT,
-                source.target,
-                0,
-                f"a segment before it that begins with batch {before.index}",
-                "none",
-                Span(before.index, source.first_index),
-                Span(before.offset, examined.begin.offset if examined.is_begin_known else None),
-            )
-            report.add([finding])
+            begin = examined.begin if examined.is_begin_known else None
+            report.add([missing_segment(source, before, begin)])
         report.add(examined.findings)
         report.segments += 1
         report.size_bytes += examined.size_bytes
