@@ -139,10 +139,10 @@ class RepeatedTime(InvalidArgument):
         self.zone = zone
 
 
-def time_of_count(count_ns: int, zone: tzinfo | None = UTC) -> Time:
+def time_of_count(count_ns: int) -> Time:
     """Return the time ``count_ns`` after the start of 1970. Raises OverflowError."""
     moment = _EPOCH + timedelta(microseconds=count_ns // 1000)
-    return Time(moment.replace(tzinfo=zone), f"{count_ns % 10**9:09}")
+    return Time(moment, f"{count_ns % 10**9:09}")
 
 
 def order_shown_by(text: str) -> str | None:
