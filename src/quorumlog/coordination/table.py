@@ -51,7 +51,7 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
     async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
         """Return the entries of up to 1,000 keys, at one revision. Missing keys are left out."""
         if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
-            raise InvalidArgument(f"keys must be a list of str, not {type(keys).__name__}")
+            raise checks.wrong_type("keys", "a list of str", keys)
         wanted = dict.fromkeys(map(arguments.checked_key, keys))
         limits.check_count(len(wanted), "keys in one read")
         response = await self._port.get_many(

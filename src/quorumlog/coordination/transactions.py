@@ -130,9 +130,7 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
 
     def _port_of(self, table: AnyTable[Any]) -> TablePort:
         if not (hasattr(table, "_port") and hasattr(table, "_values")):
-            raise InvalidArgument(
-                f"table must be what `client.table(name)` returns, not {type(table).__name__}"
-            )
+            raise checks.wrong_type("table", "what `client.table(name)` returns", table)
         if table._port.owner is not self._port.owner:
             raise InvalidArgument(
                 f"table {table._port.name!r} belongs to another client: get all tables of a "
@@ -167,7 +165,7 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         """
         self._check_not_sent()
         if headers is not None and not isinstance(headers, Mapping):
-            raise InvalidArgument(f"headers must be a dict, not {type(headers).__name__}")
+            raise checks.wrong_type("headers", "a dict", headers)
         if key is not None and type(key) is not bytes:
             key = as_bytes("the key of a record", key)
         if value is not None and type(value) is not bytes:

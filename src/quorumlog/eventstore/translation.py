@@ -51,6 +51,7 @@ from quorumlog.eventstore.models import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_version
 from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.runtime.checks import wrong_type
 from quorumlog.scalars import time_in_ms
 from quorumlog.types import (
     PRESENT,
@@ -95,7 +96,7 @@ def new_records(
     shared: dict[str, bytes] = {}
     if caused_by is not None:
         if not isinstance(caused_by, Event):
-            raise _wrong_type("caused_by", "an Event", caused_by)
+            raise wrong_type("caused_by", "an Event", caused_by)
         shared[CORRELATION_ID] = (caused_by.correlation_id or str(caused_by.id)).encode()
         shared[CAUSATION_ID] = str(caused_by.id).encode()
     if metadata:
@@ -108,7 +109,7 @@ def new_records(
         if isinstance(event, NewEvent):
             data = types._encode(event.type, event.data, subject=event.subject)
             if not isinstance(event.id, UUID):
-                raise _wrong_type("the id of an event", "a UUID", event.id)
+                raise wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes
             add_options(headers, event)
             timestamp = event.timestamp
@@ -152,7 +153,7 @@ def _subject_name(subject: str) -> bytes:
 
 def _metadata_headers(metadata: Mapping[str, str]) -> dict[str, bytes]:
     if not isinstance(metadata, Mapping):
-        raise _wrong_type("metadata", "a dict", metadata)
+        raise wrong_type("metadata", "a dict", metadata)
     headers = {}
     size_bytes = 0
     for name, value in metadata.items():
@@ -165,10 +166,6 @@ def _metadata_headers(metadata: Mapping[str, str]) -> dict[str, bytes]:
             f"{size_bytes}: put large values into its data"
         )
     return headers
-
-
-def _wrong_type(name: str, wanted: str, value: object) -> InvalidArgument:
-    return InvalidArgument(f"{name} must be {wanted}, not {type(value).__name__}")
 
 
 def deletion_record(stream: str) -> RecordData:
@@ -185,7 +182,7 @@ def deletion_condition(stream: str, expected: Expected) -> Conditions:
 def conditions(expected: Mapping[str, Expected]) -> ExpectedVersions:
     """The expected versions by key, without those that are None."""
     if type(expected) is not dict and not isinstance(expected, Mapping):
-        raise _wrong_type("expected", "a dict from stream to version", expected)
+        raise wrong_type("expected", "a dict from stream to version", expected)
     return {
         stream_key(stream): checked_version(version)
         for stream, version in expected.items()

@@ -63,9 +63,7 @@ async def append_once(
     if not 0.001 <= window_s <= MAX_TTL_MS / 1000:
         raise InvalidArgument(f"window_s must be 0.001 s to ten years, not {window_s}")
     if not isinstance(records, Mapping):
-        raise InvalidArgument(
-            f"records must be a dict from message id to record, not {type(records).__name__}"
-        )
+        raise checks.wrong_type("records", "a dict from message id to record", records)
     ids = [_checked_id(id) for id in records]
     with hooks.tracer.send(topic) as span:
         data = dict(zip(ids, map(record_data, span.stamp_all(records.values())), strict=True))

@@ -19,7 +19,6 @@ from typing import Final
 from quorumlog.access.call_rules import STORED
 from quorumlog.admin.topics import creation
 from quorumlog.errors import (
-    InvalidArgument,
     OutcomeUnknown,
     QuorumlogError,
     TopicExists,
@@ -30,6 +29,7 @@ from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import NO_BROKER, Cluster, broker_id
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.leaders import Leader
+from quorumlog.kafka.topic_changes import check_name
 from quorumlog.kafka.topic_ids import topic_uuid, topic_with_uuid
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.metadata import (
@@ -41,7 +41,7 @@ from quorumlog.kafka.wire.messages.metadata import (
 )
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.permissions.rules import DESCRIBE
-from quorumlog.protocol.names import check_topic_name, is_internal_table
+from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import NodeId
@@ -133,10 +133,7 @@ async def _named(
 async def find_topic(call: Call, name: str, create_by_s: float | None) -> Topic:
     """Return the topic ``name``. If it is missing, try to create it until ``create_by_s`` on the
     clock of the event loop. With None, a missing topic is not created."""
-    try:
-        check_topic_name(name)
-    except InvalidArgument as error:
-        raise Refusal(Code.INVALID_TOPIC_EXCEPTION, str(error)) from error
+    check_name(name)
     try:
         return call.topic(DESCRIBE, name)
     except UnknownTopic:
