@@ -14,6 +14,7 @@ from bench.mixed.rows import QUIET, SYSTEMS, Row
 from bench.mixed.table import Figures, Result, report_of
 from bench.peers.system import Missing
 from bench.slow_disk import SlowReads
+from support.skips import not_applicable
 
 TINY = Scale(repeats=1, factor=0.005)
 
@@ -37,6 +38,9 @@ assert is_refused(size), "it was read ahead"
 """
 
 
+@pytest.mark.skipif(
+    not hasattr(os, "RWF_NOWAIT"), reason=not_applicable("this Python was built without preadv2")
+)
 def test_the_cloud_disk_delays_a_read_that_misses_the_cache_unless_it_must_not_wait(tmp_path):
     (path := tmp_path / "data").touch()
     os.truncate(path, 2**20)  # on any file system, a new hole is not in the page cache

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 _NO_WAIT: Final[int | None] = getattr(os, "RWF_NOWAIT", None)
-"""Only Linux has it."""
+"""Only Linux has it, and not in a Python that was built for an old glibc, as on conda-forge."""
 _MAX_BYTES: Final = 2 * 1024 * 1024
 """To copy more takes too long for an event loop."""
 
