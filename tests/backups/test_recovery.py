@@ -117,7 +117,10 @@ def open_log(disk, directory):
 
 
 async def test_the_survivor_serves_all_that_it_had_and_no_number_goes_back(disaster, data):
-    with open_log(SystemDisk(), data / f"groups/{disaster.orders}") as log:
+    # The last batch may be only in the journal, where the recovery has to find it too.
+    copy = shutil.copytree(data, data.parent / "copy")
+    empty_journal(SystemDisk(), str(copy / "groups"), SystemClock(), None)
+    with open_log(SystemDisk(), copy / f"groups/{disaster.orders}") as log:
         assert log.committed_offset() < log.end_offset == len(ORDERS)
 
     result = succeed_json([], "cluster", "recover", "--data-dir", str(data), "--yes")
