@@ -178,6 +178,8 @@ def test_groups_that_commit_once_take_few_partitions_and_keep_their_positions(co
 
     async def test(cluster, client, wire):
         cluster.loop.end_s += 600
+        # A walk over all groups takes about two turns for each, and no virtual time.
+        cluster.loop.max_turns_at_once += 2 * count
 
         async def commit_some(first):
             async with wire_to(cluster, cluster.nodes["n1"]) as own:

@@ -137,7 +137,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self.turns = 0
         self.after_turn: Callable[[dict[Process, None]], None] | None = None
         self._max_turns = max_turns
-        self._max_turns_at_once = max_turns_at_once
+        self.max_turns_at_once = max_turns_at_once
         self._turns_at_once = 0
         self._task_count = 0
         self._failure: SimulationError | None = None
@@ -185,7 +185,7 @@ class SimLoop(asyncio.BaseEventLoop):
                 raise self._failure
         self.turns += 1
         self._turns_at_once += 1
-        if self.turns > self._max_turns or self._turns_at_once > self._max_turns_at_once:
+        if self.turns > self._max_turns or self._turns_at_once > self.max_turns_at_once:
             raise Livelock(f"{self.turns} turns, {self._turns_at_once} at {self._now_s:.6f} s")
         if self.after_turn is not None and ran:
             self.after_turn(ran)
