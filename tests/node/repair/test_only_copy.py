@@ -303,3 +303,17 @@ def test_the_status_names_the_repair_of_damage_that_a_reader_has_found(path):
     assert "orders/0" in problem.message
     assert run_advice(problem.action).code == 0
     check_works(path, [[15, 16]])
+
+
+@pytest.mark.parametrize("flags", [(), ("--yes",), ("--last-resort", "--yes")])
+def test_a_lost_log_that_is_newer_than_the_metadata_needs_a_backup(path, original, flags):
+    with connect(path) as client:
+        client.create_topic("later")
+        with client.producer("later") as producer:
+            producer.send(b"value")
+    remove(path, "groups")
+    shutil.copytree(original / "groups", path / "groups")
+    outcome = invoke(None, "log", "repair", str(path / "groups/3"), *flags)
+    assert outcome.code == 1
+    assert "restore a backup" in outcome.out
+    assert not re.search("replace|other replicas|--last-resort", outcome.out)

@@ -99,7 +99,8 @@ class Operator:
         if not may_restore or len(self._office.site.hosts) > 1:
             return False
         others = [each for each in complaints if not repairs or "--yes" not in each.text]
-        for source in (*repairs[-1:], *others):
+        refusals = [each for each in self._printed if "cannot be repaired:" in each.text]
+        for source in (*(repairs or refusals)[-1:], *others):
             if Act.RESTORE in steps_in(source.text):
                 return await self._act(Act.RESTORE, source)
         return False

@@ -155,6 +155,13 @@ class ReplicaRepair:
                 plan = plan_repair(verified, now_ms, copies, has_keys=self._keys is not None)
                 plan.actions += self._plan_end(verified, is_only) if is_end_lost else []
                 plan.actions += self._plan_term() if is_term_lost else []
+            elif not verified.segments and self._node.has_forgotten(self._group):
+                report.actions.clear()
+                report.refusals = [
+                    f"{self._directory} has lost its log, and the metadata is older than this Raft "
+                    "group: put the newer files back, or restore a backup"
+                ]
+                return report, copies
             else:
                 report.actions.clear()
                 plan.refusals = plan.refusals or [self._has_lost_files()]

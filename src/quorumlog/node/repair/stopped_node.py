@@ -100,6 +100,12 @@ class StoppedNode:
         nodes += (node.id for node in self.metadata.state.nodes())
         return any(machine_of(node) != machine_of(self.identity.node_id) for node in nodes)
 
+    def has_forgotten(self, group: RaftGroupId) -> bool:
+        """Whether the metadata is older than ``group``, and no other node has a newer copy."""
+        if not self._has_metadata or group < self.metadata.state.next_group:
+            return False
+        return self.is_only_copy(METADATA_GROUP) and not self.has_other_machines()
+
     def term_bound(self, group: RaftGroupId) -> Term | None:
         """As :meth:`GroupList.term_bound`. A restored node has no list before its first start."""
         return self._listed.term_bound(group) if self.identity.lists_groups else None
