@@ -34,8 +34,8 @@ def client(path):
 
 
 @pytest.fixture
-def store(client):
-    return filled(client.event_store("e"), "s")
+def store(client, path):
+    return filled(indexed_store(client, path), "s")
 
 
 @pytest.fixture
@@ -46,6 +46,16 @@ def node(store, path):
 @pytest.fixture
 def requests(store, monkeypatch):
     return counted(monkeypatch, HandedCall, "run")
+
+
+def indexed_store(client, path):
+    """A store whose key index has caught up. The index does not cache a lookup that overlaps one
+    of its writes, so a stream would otherwise need one more request now and then."""
+    store = client.event_store("e")
+    store.load("unused")
+    (index,) = node_thread().nodes[str(path)]._open.node.core.controller.key_indexes.values()
+    client._background.run(index.catch_up())
+    return store
 
 
 def filled(store, stream):
@@ -102,7 +112,7 @@ def test_reads_see_each_append_without_a_request(client, store, node, requests):
 def test_a_stream_on_disk_is_read_by_the_node_once(client, store, path, requests):
     client.close()
     with quorumlog.connect(path, exclusive=True) as client:
-        store = client.event_store("e")
+        store = indexed_store(client, path)
         assert numbers(store) == numbers(store) == [0, 1, 2]
         store.append("s", NewEvent(3, "Counted"))
         requests.clear()
@@ -225,7 +235,7 @@ def test_a_subject_may_be_erased_during_a_read(client, tmp_path, monkeypatch):
 def test_the_log_may_be_compacted_during_a_read(client, path, monkeypatch):
     config = {"cleanup": "scavenge", "min_compaction_lag_ms": 1, "segment_bytes": 64 * 1024}
     client.create_topic("e", config={"key_index": True, **config})
-    store = filled(client.event_store("e"), "s")
+    store = filled(indexed_store(client, path), "s")
     controller = node_thread().nodes[str(path)]._open.node.core.controller
 
     def is_compacted():
