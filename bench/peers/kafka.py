@@ -410,7 +410,9 @@ class Kafka(Cluster):
         """Ask the leaders of the first ``partitions`` for their end offsets."""
         latest = self._kafka.admin.OffsetSpec.latest()
         wanted = {self._kafka.TopicPartition(topic, number): latest for number in range(partitions)}
-        answers = self._admin.list_offsets(wanted, request_timeout=10)
+        # The client that has created a topic sometimes finds no leaders for it, for over a minute.
+        admin = self._kafka.admin.AdminClient(dict(self._python.common))
+        answers = admin.list_offsets(wanted, request_timeout=10)
         return [answers[partition].result().offset for partition in wanted]
 
     async def _check_in_sync(self, topic: str) -> None:
