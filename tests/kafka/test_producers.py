@@ -117,6 +117,23 @@ async def test_a_second_refusal_of_the_first_batch_holds_the_others_back_again()
         assert brokers.end("t") == 0
 
 
+@pytest.mark.parametrize(
+    ("known", "first", "second"),
+    [([], 2, 3), ([0, 1], 2, 3), ([2**31 - 2], 2**31 - 1, 0)],
+    ids=["new producer", "known producer", "numbers wrap"],
+)
+@simulated
+async def test_a_refused_batch_does_not_overtake_an_earlier_one_refused_later(known, first, second):
+    async with leading() as (brokers, wire):
+        await codes_of(wire, *known)
+        await brokers.lead("t", "b")
+        assert await codes_of(wire, second, first) == [NOT_LEADER] * 2
+        await brokers.lead("t", "a")
+        assert await codes_of(wire, second) == [TRY_AGAIN]
+        assert await codes_of(wire, first, second) == [Code.NONE] * 2
+        assert await stored(wire) == [*known, first, second]
+
+
 @simulated
 async def test_a_batch_does_not_overtake_one_that_came_before_its_topic():
     async with Brokers("a") as brokers, session_of(brokers) as wire:

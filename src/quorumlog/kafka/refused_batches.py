@@ -13,6 +13,7 @@ from collections import deque
 from typing import Final
 
 from quorumlog.errors import ProtocolError
+from quorumlog.partition.producers import KAFKA_SEQUENCES
 
 MAX_SENDERS: Final = 20_000
 """The most senders that one connection remembers. A client has one for each partition that this
@@ -42,7 +43,9 @@ class RefusedBatches:
             raise ProtocolError(
                 f"a connection may have refused batches of {MAX_SENDERS} producers and partitions"
             )
-        self._by_sender.setdefault(sender, deque(maxlen=_MAX_BATCHES)).append(batch)
+        # The sender will repeat its later batches behind this one, so none of them is its oldest.
+        kept = [each for each in self._by_sender.get(sender, ()) if not _is_after(each, batch)]
+        self._by_sender[sender] = deque([*kept, batch], maxlen=_MAX_BATCHES)
 
     def add_lost(self, sender: Sender, batch: BatchNumber) -> None:
         """Add a batch that was appended, but whose leader was deposed before the commit.
@@ -66,3 +69,10 @@ class RefusedBatches:
 
     def forget(self, sender: Sender) -> None:
         self._by_sender.pop(sender, None)
+
+
+def _is_after(batch: BatchNumber, other: BatchNumber) -> bool:
+    """Whether ``batch`` follows ``other`` in the same epoch. Sequence numbers wrap around."""
+    (epoch, sequence), (other_epoch, other_sequence) = batch, other
+    distance = (sequence - other_sequence) % KAFKA_SEQUENCES
+    return epoch == other_epoch and 0 < distance < KAFKA_SEQUENCES // 2
