@@ -22,6 +22,7 @@ from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.partition.uploaded import catalog_of
 from quorumlog.partition.values import At, Earliest, Since
 from quorumlog.ports import MAX_TRANSFER_S, MemberState
 from quorumlog.types import MAX_VERSION, RecordData
@@ -259,6 +260,36 @@ async def test_retention_and_trimming_remove_objects(limit, kept):
         await cluster.append(COUNT, COUNT + 200)
         assert len(await cluster.read(COUNT)) == 200
         assert cluster.objects()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("leader", ["a", "b"], ids=["same leader", "new leader"])
+@simulated
+async def test_a_late_upload_of_deleted_records_is_removed_again(leader):
+    cluster = Tiered()
+    cluster.retention = replace(cluster.retention, late_upload_s=10)
+    async with cluster:
+        await cluster.filled(300)
+        before = dict(cluster.bucket.objects)
+        # The second command could tell a new leader that the first objects are gone for good.
+        for offset in (100, 150):
+            await cluster.broker.delete_before("t", 0, offset)
+            await asyncio.sleep(2)
+        needed = set(cluster.bucket.objects)
+        assert needed < set(before)
+        if leader != "a":
+            cluster.replica().transfer_leadership(leader)
+        await asyncio.sleep(4)
+        cluster.bucket.objects |= before
+        await asyncio.sleep(20)
+        assert set(cluster.bucket.objects) == needed
+
+        # Later leaders need not look for these objects.
+        replica = cluster.replica(leader)
+        first_number = catalog_of(replica).first_number
+        await cluster.nodes[leader].broker.delete_before("t", 0, 200)
+        await asyncio.sleep(2)
+        assert catalog_of(replica).removed_number == first_number
 
 
 @pytest.mark.long

@@ -94,8 +94,8 @@ class RetentionConfig:
     """A partition recognises a repeated batch for this time, even if its records were deleted or
     uploaded. A longer time makes the commands larger that delete and upload records."""
     late_upload_s: float = MAX_TRANSFER_S + 60.0
-    """An upload of a deposed leader may reach the bucket this much later. An erasure is complete
-    only after this time, which is longer than any transfer."""
+    """An upload of a deposed leader may reach the bucket this much later. An erasure or a removal
+    is complete only after this time, which is longer than any transfer."""
     min_upload_bytes: int = 1024 * 1024
     """Fewer bytes that are due by their age wait for more, or for a turn among the small uploads
     of the node. More bytes make fewer requests, and take more space on the disks."""

@@ -9,7 +9,8 @@ The *local retention* of a topic says which records need not stay on the disks. 
    and moves the start of the local logs. Only then do the replicas remove their segments.
 
 Deletion takes the reverse order: first a command, then the objects. So a crash or a new leader can
-leave objects that no catalog lists, but never a catalog whose objects are missing.
+leave objects that no catalog lists, but never a catalog whose objects are missing. An upload that
+was given up may still arrive after the removal, so each removal is repeated once.
 
 Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's *turn*
 (:mod:`quorumlog.tiering.small_uploads`), or if the disk is short of space.
@@ -110,7 +111,10 @@ class _Progress:
         wants_turn: the partition waits for a turn to make a small upload.
         is_held_back: sealed records are due, but they are too few for an upload.
         granted_offset: the records before it have had their turn.
-        removed_number: this node has removed the objects before it. The catalog may not know yet.
+        removed_once: this node has removed the objects before this number.
+        removed_twice: it has also removed their late uploads. The catalog may not know yet.
+        repeat_number: the second removal is planned for the objects before it.
+        repeat_s: no upload of these can arrive after this time.
         oldest: the first objects of the partition, whose times and sizes retention needs.
         oldest_generation: ``oldest`` is valid only for catalogs of this generation.
     """
@@ -130,7 +134,10 @@ class _Progress:
     wants_turn: bool = False
     is_held_back: bool = False
     granted_offset: int = 0
-    removed_number: int = 0
+    removed_once: int = 0
+    removed_twice: int = 0
+    repeat_number: int = 0
+    repeat_s: float = 0.0
     oldest: Sequence[Extent] = ()
     oldest_generation: Generation | None = None
 
@@ -515,28 +522,55 @@ class UploadReconciler:
             self._on_moved()
         progress.oldest = oldest
         progress.oldest_generation = catalog.generation
-        removed = progress.removed_number = max(progress.removed_number, catalog.removed_number)
+        progress.removed_twice = max(progress.removed_twice, catalog.removed_number)
         if number > catalog.first_number:
             byte_position = (
                 oldest[0].byte_position if oldest else catalog.recent[-1].next_byte_position
             )
             catalog = catalog._replace(
-                first_number=number, first_byte_position=byte_position, removed_number=removed
+                first_number=number,
+                first_byte_position=byte_position,
+                removed_number=progress.removed_twice,
             )
             await progress.writer.commit(catalog)
-        if removed == catalog.first_number:
+        removed = max(progress.removed_once, progress.removed_twice)
+        for page, end in _pages_between(removed, catalog.first_number, catalog.page_objects):
+            await self._remove_from_page(replica.group, catalog, page)
+            progress.removed_once = end
+        if removed < catalog.first_number:
+            _log.info(
+                "objects_removed", partition=partition.name, objects=catalog.first_number - removed
+            )
+        await self._remove_late_uploads(catalog, progress)
+
+    async def _remove_late_uploads(self, catalog: Catalog, progress: _Progress) -> None:
+        """Repeat the planned removal if it is due, and plan the next one."""
+        clock = self._host.clock
+        if clock.monotonic_s() < progress.repeat_s:
             return
-        # The objects of the cluster from which this one was restored are not its own.
-        folder = partition_folder(self._metadata.cluster_id, replica.group)
         size = catalog.page_objects
-        # The page before is written with the first object of this one, so it may have come late.
-        for page in range(max(removed // size - 1, 0), (catalog.first_number - 1) // size + 1):
-            names = await self._storage.names_in(page_folder(folder, page))
-            await self._storage.delete(each for each in names if catalog.is_removable(each, page))
-            progress.removed_number = max(removed, min((page + 1) * size, catalog.first_number))
-        _log.info(
-            "objects_removed", partition=partition.name, objects=catalog.first_number - removed
-        )
+        for page, end in _pages_between(progress.removed_twice, progress.repeat_number, size):
+            await self._remove_from_page(progress.replica.group, catalog, page)
+            progress.removed_twice = end
+        if progress.removed_twice < catalog.first_number:
+            progress.repeat_number = catalog.first_number
+            progress.repeat_s = clock.monotonic_s() + self._config.late_upload_s
+
+    async def _remove_from_page(self, group: RaftGroupId, catalog: Catalog, page: int) -> None:
+        # The objects of the cluster from which this one was restored are not its own.
+        folder = partition_folder(self._metadata.cluster_id, group)
+        names = await self._storage.names_in(page_folder(folder, page))
+        await self._storage.delete(each for each in names if catalog.is_removable(each, page))
+
+
+def _pages_between(start: int, end: int, page_objects: int) -> Iterator[tuple[int, int]]:
+    """Yield the pages to search for the objects from the number ``start`` to ``end``, each with the
+    number at which a search continues after it."""
+    if start >= end:
+        return
+    # The page before is written with the first object of this one, so it may have come late.
+    for page in range(max(start // page_objects - 1, 0), (end - 1) // page_objects + 1):
+        yield page, max(start, min((page + 1) * page_objects, end))
 
 
 def _bytes_between(start: int, end: int, segments: Sequence[SegmentInfo]) -> int:

@@ -14,7 +14,7 @@ objects to a page::
           removed_number           first_number      next_number
 
 Objects 0 and 1 are removed from the bucket. Objects 2 to 4 have only deleted records, and wait for
-their removal. Objects 5 to 9 can be read.
+their first or second removal. Objects 5 to 9 can be read.
 
 An erasure writes some objects again without their deleted records. The catalog that lists the new
 objects is of the next *generation*.
@@ -129,7 +129,7 @@ class Catalog(NamedTuple):
         start_offset: the records before it are deleted. It may be inside an object.
         first_number: the objects before it have only deleted records, and may be removed.
         first_byte_position: the size of all objects before ``first_number``.
-        removed_number: the objects before it are removed from the bucket.
+        removed_number: the objects before it are removed from the bucket, late uploads included.
         next_number: the number that the next uploaded object gets.
         page_objects: the number of objects in a page.
         folders: where the objects are, the oldest first. Each cluster writes to a folder of its
