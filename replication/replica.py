@@ -515,7 +515,7 @@ class Replica:
 
     def _is_of_another_history(self, sender: NodeId, request: AppendRequest) -> bool:
         """See :mod:`~quorumlog.replication.catch_up.outdated`. Fences an outdated replica."""
-        if is_outdated(self.core, self.log, request):
+        if is_outdated(self.core, self.log, sender, request):
             self._fence(OutdatedReplica(sender))
             self._set_aside(self)
             return True

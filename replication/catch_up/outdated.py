@@ -27,12 +27,18 @@ class OutdatedReplica(LogFenced):
         )
 
 
-def is_outdated(core: RaftCore, log: RaftLog, request: AppendRequest) -> bool:
+def is_outdated(core: RaftCore, log: RaftLog, sender: NodeId, request: AppendRequest) -> bool:
     """Whether this replica takes itself for the only voter, and ``request`` disproves that."""
     if not core.is_only_voter:
         return False
     if core.role is not Role.LEADER:
-        return _contradicts(core, log, request)
+        # Any message with a newer term ends its leadership. The logs may not show the conflict
+        # then, because it can have led the same term twice.
+        has_led_last = core.led_term == log.last_term
+        is_elected_without_it = request.term > core.term or (
+            request.term == core.term and core.vote != sender
+        )
+        return (has_led_last and is_elected_without_it) or _contradicts(core, log, request)
     # No other member wins a term, or commits a batch, without the only voter.
     index = request.commit_index
     return (

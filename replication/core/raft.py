@@ -86,6 +86,7 @@ class RaftCore:
         "leader_commit_index",
         "leader_id",
         "leadership",
+        "led_term",
         "outbox",
         "quiesced",
         "recovering",
@@ -141,6 +142,8 @@ class RaftCore:
         """The candidate that this member voted for in ``term``."""
         self.leader_id: NodeId | None = None
         """The leader of ``term``, if this member knows it."""
+        self.led_term: Term | None = None
+        """The last term that this member has won since it was opened."""
         self.commit_index = Index(max(commit_index, log.start_index - 1))
         self.recovering = recovering
         """It grants only weak votes and starts no elections until :meth:`recovered`."""
@@ -610,6 +613,7 @@ class RaftCore:
                 # a candidate.
                 self._become(Role.CANDIDATE)
             self._become(Role.LEADER)
+            self.led_term = self.term
             self._pre_votes, self._votes = {}, {}
             self._undecided_elections = 0
             self._start_leading(now)

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
-from quorumlog.replication.catch_up.outdated import OutdatedReplica
+from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_outdated
 from quorumlog.replication.core.members import Members
+from quorumlog.replication.core.messages import VoteResponse
+from sim.raft.single import ME, A, B, append_request, make_leader, vote_request
 from support.moving_cluster import MovingCluster, without_checks
 from support.replica_cluster import GROUP, Cluster, draft, values_of
 from support.virtual_time import simulated
@@ -66,6 +68,50 @@ async def test_the_majority_keeps_working_and_the_outdated_replica_resyncs(knows
     expected = [bytes(draft(each).body) for each in (b"early", b"late", b"next")]
     assert [values_of(each) for each in cluster.replicas.values()] == [expected] * 3
     await cluster.close()
+
+
+@simulated
+async def test_a_replica_that_steps_down_before_the_leader_reaches_it_is_fenced_too():
+    """It has led the same term twice, so its last batch seems to match the leader's log."""
+    cluster = Cluster(3)
+    first, *others = cluster.nodes
+    alone, files = Members((first,)), Directory(cluster.disks[first], "groups")
+    await cluster.open_node(first, members=alone)
+    await (await cluster.leader()).propose(draft(b"early"))
+    cluster.power_cut(first)
+    old = await files.read()
+    await cluster.open_node(first, members=alone)
+    for node in others:
+        await cluster.open_node(node, members=Members(()))
+    leader = await cluster.leader()
+    await leader.propose(draft(b"right"))
+    for members in (Members((first,), tuple(others)), Members(tuple(cluster.nodes))):
+        await leader.change_members(members)
+        await asyncio.sleep(1)
+    cluster.power_cut(first)
+    cluster.wire.cut.add(first)
+    await files.replace(TOP, old)
+    term = (await cluster.leader()).core.term
+    await cluster.open_node(first, members=alone)
+    await asyncio.sleep(3)
+    outdated = cluster.replicas[first]
+    await outdated.propose(draft(b"wrong"))
+
+    cluster.wire.cut.clear()
+    outdated.provoke(others)
+    outdated.receive(others[0], VoteResponse(term, granted=False, pre=True))
+    await asyncio.sleep(10)
+    assert isinstance(outdated.failure, OutdatedReplica), values_of(outdated)
+    await cluster.close()
+
+
+def test_an_only_voter_follows_a_removed_member_that_it_has_elected():
+    core, log = make_leader(members=Members((ME,)))
+    core.receive(A, vote_request(2, 1, 1, force=True), 1.0)
+    assert not is_outdated(core, log, A, append_request(2, 1, 1))
+    assert not is_outdated(core, log, B, append_request(1, 1, 1))
+    assert is_outdated(core, log, B, append_request(2, 1, 1))
+    assert is_outdated(core, log, A, append_request(3, 1, 1))
 
 
 @pytest.mark.long
