@@ -306,8 +306,10 @@ class Leadership:
     def quiesce(self, others: Collection[NodeId]) -> None:
         """The group is quiesced with the followers ``others``."""
         self._is_quiesced = True
-        for peer in self.peers:
-            if peer not in others:
+        for peer, progress in self.peers.items():
+            if peer in others:
+                progress.quiesce()
+            else:
                 self.leave_out(peer)
 
     def leave_out(self, peer: NodeId) -> None:

@@ -206,6 +206,10 @@ class Progress:
         self.request_notice()
         return True
 
+    def quiesce(self) -> None:
+        """The request with the commit index may be lost, and no heartbeat repeats it any more."""
+        self.sent_commit_index = 0
+
     def leave_out(self) -> None:
         self.is_left_out = True
 

@@ -346,6 +346,10 @@ class Quiescer:
         if core.has_unfinished_work:
             self._watched[replica] = None
         protocol.group_quiesced(group, core.term, core.commit_index, others, quiesced)
+        if replicates:
+            # The announcement has the commit index too. But if it is lost with the withdrawal of
+            # the previous one, the digest still agrees.
+            self.notices.committed([replica])
         return True
 
     def _note_active(self, replica: Replica, since_s: float = 0.0) -> None:

@@ -214,6 +214,28 @@ async def test_a_lost_round_does_not_take_the_commit_index_with_it(traffic: Traf
     await cluster.close()
 
 
+@pytest.mark.parametrize("phase_ms", [0, 15, 30])
+@pytest.mark.parametrize("outage_ms", [22, 37, 60, 120])
+@simulated
+async def test_a_follower_learns_of_a_commit_that_it_missed_while_its_leader_was_active(
+    outage_ms: int, phase_ms: int
+) -> None:
+    """Seed 371000915: the leader quiesces again in the same term, so the digest still agrees."""
+    cluster, leader = await quiesced_group()
+    await asyncio.sleep(1 + phase_ms / 1000)
+    deaf, _ = followers_of(cluster, leader)
+    leader.unquiesce(None)
+    await leader.propose(draft(b"x"))
+    await asyncio.sleep(0.003)  # both followers have responded, but no notice is due yet
+    cluster.wire.cut.add(deaf)
+    await asyncio.sleep(outage_ms / 1000)
+    cluster.wire.cut.clear()
+    await asyncio.sleep(1)
+    assert have_all(cluster, 1)
+    assert is_quiesced(cluster)
+    await cluster.close()
+
+
 @simulated
 async def test_a_pause_of_the_leaders_process_does_not_count_against_its_followers(
     traffic: Traffic,
