@@ -146,7 +146,9 @@ def test_a_new_coordinator_answers_for_packed_ids(monkeypatch):
             assert await producer.send("out", 0, b"%d" % checkpoint) == OK
             saved.append(copy(producer))
             assert await producer.end(commits=True) == OK
+        await asyncio.sleep(1)  # a commit is answered before its markers are written
         described = await producer.describe()
+        assert described.transaction_state == "CompleteCommit"
         monkeypatch.setattr(limits, "PACK_ABOVE_BYTES", 0)
         lingering = await another(cluster, "sink-0-20")
         assert await lingering.send("out", 0, b"no") == OK
