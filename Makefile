@@ -96,7 +96,8 @@ pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.
 
 .PHONY: thorough
 thorough: setup ## All other tests, and more seeds and points of failure. SHARE=1/4 runs a part; CHANGED=1 adds changed packages to it
-	@$(MAKE) --no-print-directory pytest MARKERS="not core and not slow" SHARE=
+	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "not core and not slow" \
+		$(if $(LONG_SHARE),--share=$(LONG_SHARE) --share-only-long)
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) $(ADD_CHANGED) \
 		--ignore tests/kafka_comparison
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -107,3 +108,16 @@ def test_a_share_that_does_not_exist_is_refused(tmp_path, text):
     done = run_pytest(tmp_path, "", f"--share={text}")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
     assert "must be K/N" in done.stderr
+
+
+def test_short_tests_and_long_ones_of_data_safety_do_not_take_turns(tmp_path):
+    source = "import pytest\ndef test_short(): ...\n@pytest.mark.long\ndef test_long(): ..."
+    (tmp_path / "log").mkdir()
+    (tmp_path / "log/test_safety.py").write_text(source)
+    runs = [run_pytest(tmp_path, source, f"--share={it}/2", "--share-only-long") for it in (1, 2)]
+    assert Counter(re.findall(r"(?m)^PASSED (\S+)", "".join(it.stdout for it in runs))) == {
+        "log/test_safety.py::test_short": 2,
+        "log/test_safety.py::test_long": 2,
+        "test_sample.py::test_short": 2,
+        "test_sample.py::test_long": 1,
+    }

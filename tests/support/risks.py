@@ -1,6 +1,6 @@
 """Gives the marker ``core`` to the tests of ``make test``, by the harm that a bug would do.
 
-``make thorough`` runs all others, and CI runs those that are not ``slow`` at every commit.
+``make thorough`` runs all others, and CI lets the ``slow`` and some ``long`` ones take turns.
 ``make pytest`` should take less than three minutes on two cores, so an addition to these lists
 needs a look at ``make pytest PYTEST_FLAGS=--durations=30``. Each entry is the beginning of a path.
 """
@@ -75,6 +75,11 @@ def is_core(test_id: str, markers: set[str]) -> bool:
         return False
     paths = FAULTS if "long" in markers else DATA_SAFETY + MAIN_PATHS
     return test_id.removeprefix("tests/").startswith(paths)
+
+
+def takes_turns(item: pytest.Item) -> bool:
+    """Whether CI may leave this test to another commit, although it is not ``slow``."""
+    return item.get_closest_marker("long") is not None and not is_core(item.nodeid, set())
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -2,6 +2,7 @@
 
 A hash of its id assigns a test to a share, so the test stays there when other tests are added.
 ``--add-changed`` adds tests of the packages that have changed, as ``changes.py`` chooses them.
+With ``--share-only-long``, only the tests take turns that ``risks.takes_turns`` names.
 """
 
 import argparse
@@ -15,7 +16,7 @@ from typing import Any, Final
 
 import pytest
 
-from support import changes
+from support import changes, risks
 
 IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]5")
 """Upgrades from the last release do not take turns."""
@@ -51,6 +52,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--share", type=Share.parse, metavar="K/N", help="Run only share K of N of the tests."
     )
     parser.addoption(
+        "--share-only-long",
+        action="store_true",
+        help="Divide only the long tests outside data safety and the main paths. Run all others.",
+    )
+    parser.addoption(
         "--add-changed",
         action="store_true",
         help="Add tests of changed packages to the share, within a budget.",
@@ -80,6 +86,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if share is None:
         return
     others = {item.nodeid for item in items if not share.includes(item.nodeid)}
+    if config.getoption("share_only_long"):
+        others &= {item.nodeid for item in items if risks.takes_turns(item)}
     summary = []
     if _WEIGHTS in config.stash:
         weights = config.stash[_WEIGHTS]
