@@ -92,6 +92,13 @@ def _hide_contexts(config: pytest.Config) -> None:
     os.environ.pop("QUORUMLOG_CONTEXT", None)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _own_root_for_inner_runs(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """At its end, pytest deletes the files of earlier runs, which can take minutes. A pytest that
+    a test starts must not do that."""
+    os.environ["PYTEST_DEBUG_TEMPROOT"] = str(tmp_path_factory.getbasetemp())
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> Generator[None, Any, Any]:
     faulthandler.dump_traceback_later(

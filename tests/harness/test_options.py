@@ -121,3 +121,8 @@ def test_short_tests_and_long_ones_of_data_safety_do_not_take_turns(tmp_path):
         "test_sample.py::test_short": 2,
         "test_sample.py::test_long": 1,
     }
+
+
+def test_an_inner_run_keeps_away_from_the_files_of_earlier_runs(tmp_path):
+    done = run_pytest(tmp_path, "def test_it(tmp_path): print('files in', tmp_path)")
+    assert f"files in {tmp_path.parent}{os.sep}" in done.stdout
