@@ -67,10 +67,12 @@ class Machines:
         """
         lost = {node.node_id for node in self.nodes.values() if node.is_lost} | {name}
         metadata = self.metadata
-        topics = [*metadata.topics(), *(each.topic for each in metadata.deleted_topics())]
+        deleted = [each.topic for each in metadata.deleted_topics()]
         electorates = [
             metadata.voters,
-            *(each.target for topic in topics for each in topic.partitions),
+            *(each.target for topic in (*metadata.topics(), *deleted) for each in topic.partitions),
+            # Their logs are closed, and a move may have stopped before its switch.
+            *(each.replicas for topic in deleted for each in topic.partitions),
         ]
         for node in self.members:
             for replica in node.host.replicas.values() if node.host else ():
