@@ -239,7 +239,9 @@ class Checker(ConvergenceChecks):
                 raise Violation(
                     f"{node} group {group}: {before.header} was replaced by {after.header}"
                 )
-        if len(found) < len(durable) and self._metadata.left(node, group):
+        # A node that once was allowed to delete this replica can also lose batches by damage.
+        is_damaged = self._nodes[node].was_corrupted and replica.core.recovering
+        if len(found) < len(durable) and not is_damaged and self._metadata.left(node, group):
             seen.forgotten = []
         elif len(found) < len(durable) and replica.core.recovering:
             seen.forgotten = seen.batches[: seen.durable_index]
