@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager
 
 import confluent_kafka
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS
 from quorumlog.testing import Cluster
@@ -86,6 +87,20 @@ class Pipeline:
             self.process_more()
             killed.restart()
             killed.wait_ready()
+
+    def survive_unlisted_coordinator(self):
+        """Kill the group's coordinator. The program notices it only when metadata responses no
+        longer list that node."""
+        self._process.send_signal(signal.SIGSTOP)
+        killed = self._cluster.leader_of(GROUP_TABLE + GROUP, 0)
+        killed.kill()
+        settings = {"bootstrap.servers": self._cluster.kafka_servers, "enable.metrics.push": False}
+        admin = AdminClient(settings)
+        wait_for("two brokers", lambda: len(admin.list_topics(timeout=WAIT_S).brokers) == 2, WAIT_S)
+        self._process.send_signal(signal.SIGCONT)
+        self.process_more()
+        killed.restart()
+        killed.wait_ready()
 
     def survive_crash(self):
         """Kill the program during a transaction, and start it again."""
@@ -236,6 +251,7 @@ def test_quix_streams_counts_each_record_once(tmp_path):
         command = processor_command("quix", "counter", cluster.kafka_servers, GROUP, tmp_path)
         with running_pipeline(cluster, command) as pipeline:
             pipeline.survive_kills_of_nodes()
+            pipeline.survive_unlisted_coordinator()
             pipeline.survive_crash()
             pipeline.check_output()
 

@@ -3,12 +3,18 @@
 Arguments: the servers, the group, and a directory for the state.
 """
 
+import faulthandler
 import sys
 
 from quixstreams import Application
 
+# If the program hangs, the failed test shows where.
+faulthandler.dump_traceback_later(100, repeat=True)
+
 servers, group, directory = sys.argv[1:]
 no_telemetry = {"enable.metrics.push": False}
+# Ends a hang of librdkafka after a coordinator's failure (docs/guides/kafka-transactions.md).
+workaround = {"connections.max.idle.ms": 10_000, "topic.metadata.refresh.interval.ms": 3000}
 app = Application(
     servers,
     consumer_group=group,
@@ -18,7 +24,7 @@ app = Application(
     commit_interval=0.3,
     # With these ids, the next run does not wait for the timeouts of a killed one.
     consumer_extra_config=no_telemetry | {"group.instance.id": "only"},
-    producer_extra_config=no_telemetry | {"transactional.id": "only"},
+    producer_extra_config=no_telemetry | workaround | {"transactional.id": "only"},
     consumer_poll_timeout=0.1,
 )
 
