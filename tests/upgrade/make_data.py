@@ -1,9 +1,9 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release b1263493
+    git worktree add ../release 824d1d23
     cp tests/upgrade/*.py ../release/tests/upgrade
     PYTHONPATH=$PWD/../release/src:$PWD/../release:$PWD/../release/tests \\
-        python -P -m upgrade.make_data tests/upgrade/data-0.5.tar.xz
+        python -P -m upgrade.make_data tests/upgrade/data-0.6.tar.xz
 
 So the examples and ``tests/support`` are those of the release too, because the present ones need
 the present package.
@@ -104,27 +104,32 @@ def archive(root: Path, target: Path) -> None:
 
 
 async def main(target: Path) -> None:
+    release = tuple(map(int, quorumlog.__version__.split(".")[:2]))
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory)
         await asyncio.to_thread(write_embedded_log, root / "embedded")
         await write_node(root / "node", root / "killed")
         await write_replicated(root / "replicated")
-        if not quorumlog.__version__.startswith("0.1."):
+        if release >= (0, 2):
             from upgrade.make_layers import write_layers
 
             await asyncio.to_thread(write_layers, root / "layers")
-        if not quorumlog.__version__.startswith(("0.1.", "0.2.")):
+        if release >= (0, 3):
             from upgrade.make_storage import write_storage
 
             await asyncio.to_thread(write_storage, root / "storage")
-        if not quorumlog.__version__.startswith(("0.1.", "0.2.", "0.3.")):
+        if release >= (0, 4):
             from upgrade.make_kafka import write_kafka
 
             await asyncio.to_thread(write_kafka, root / "kafka")
-        if not quorumlog.__version__.startswith(("0.1.", "0.2.", "0.3.", "0.4.")):
+        if release >= (0, 5):
             from upgrade.make_recovery import write_recovery
 
             await asyncio.to_thread(write_recovery, root / "recovery")
+        if release >= (0, 6):
+            from upgrade.make_losses import write_losses
+
+            await asyncio.to_thread(write_losses, root / "losses")
         archive(root, target)
 
 

@@ -15,19 +15,24 @@ RELEASE_0_2: Final = "7de5bd52"
 RELEASE_0_3: Final = "a40b4d6c"
 RELEASE_0_4: Final = "8c5be8b2"
 RELEASE_0_5: Final = "b1263493"
+RELEASE_0_6: Final = "824d1d23"
 RELEASES: Final = {
     (0, 1): RELEASE_0_1,
     (0, 2): RELEASE_0_2,
     (0, 3): RELEASE_0_3,
     (0, 4): RELEASE_0_4,
     (0, 5): RELEASE_0_5,
+    (0, 6): RELEASE_0_6,
 }
 
 DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
 """The releases to which a cluster can be downgraded."""
 
-REFUSALS: Final = {(0, 2): "format 2", **dict.fromkeys(DOWNGRADES[1:], "run release 0.6 or later")}
-"""What each of them says after the level was raised."""
+REFUSALS: Final = {
+    (0, 2): "format 2",
+    **dict.fromkeys([(0, 3), (0, 4), (0, 5)], "run release 0.6 or later"),
+}
+"""What the releases of earlier levels say after the level was raised."""
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]

@@ -1,6 +1,6 @@
 """Lists the public API: Python names and arguments, commands, gRPC calls and HTTP routes.
 
-PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.5.json
+PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.6.json
 
 It runs with every release, so it leaves out what a release does not have. The file also gets the
 parts of ``served_surface.py``.
@@ -52,8 +52,9 @@ _INTERNAL_RESULTS = re.compile(
 
 
 def surface() -> dict[str, dict[str, Any]]:
+    parameters, _ = _python()
     return {
-        "python": _python(),
+        "python": parameters,
         "command line": dict(_commands(cli, "")),
         "grpc": dict(each for file in _protocol_files() for each in _grpc(file)),
         "http": dict(_http()),
@@ -72,8 +73,14 @@ def _module(name: str) -> ModuleType | None:
     return importlib.import_module(name) if exists else None
 
 
-def _python() -> dict[str, list[str] | None]:
-    """Return the exported names and the classes that their methods return, with parameters."""
+def public_objects() -> dict[str, Any]:
+    """The exported values, and the classes that their methods return."""
+    _, objects = _python()
+    return objects
+
+
+def _python() -> tuple[dict[str, list[str] | None], dict[str, Any]]:
+    """Return the parameters of all public names, members included, and :func:`public_objects`."""
     exported = {
         f"{module.__name__}.{name}": getattr(module, name)
         for package in _PACKAGES
@@ -105,7 +112,7 @@ def _python() -> dict[str, list[str] | None]:
                     is_tuple = issubclass(result, tuple)
                     found[result.__name__] = _parameters(result) if is_tuple else None
                     waiting.append((result.__name__, result))
-    return found
+    return found, dict(waiting)
 
 
 def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:

@@ -17,7 +17,14 @@ from quorumlog.log.following.follower import FollowedLog
 from sim.disk import SimDisk
 from upgrade import log_sessions
 from upgrade.log_sessions import DIRECTORY, Clock, Files, disk_with
-from upgrade.release import RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, source_of
+from upgrade.release import (
+    RELEASE_0_1,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    source_of,
+)
 
 START: Final = int(os.environ.get("UPGRADE_START", "0"))
 SEEDS: Final = int(os.environ.get("UPGRADE_SEEDS", "50"))
@@ -53,7 +60,8 @@ class EarlierRelease:
         pytest.param(RELEASE_0_1, id="0.1", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_3, id="0.3", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_4, id="0.4", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_5, id="0.5"),
+        pytest.param(RELEASE_0_5, id="0.5", marks=pytest.mark.slow),
+        pytest.param(RELEASE_0_6, id="0.6"),
     ]
 )
 def earlier(request: pytest.FixtureRequest) -> Iterator[EarlierRelease]:

@@ -21,8 +21,8 @@ from upgrade.release import extract_data
 @pytest.fixture(
     params=[
         "0.1",
-        *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3", "0.4")),
-        "0.5",
+        *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3", "0.4", "0.5")),
+        "0.6",
     ]
 )
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:

@@ -35,7 +35,13 @@ from upgrade.release import extract_data
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=[pytest.param("0.4", marks=pytest.mark.slow), "0.5"])
+@pytest.fixture(
+    params=[
+        pytest.param("0.4", marks=pytest.mark.slow),
+        pytest.param("0.5", marks=pytest.mark.slow),
+        "0.6",
+    ]
+)
 def release(request):
     return request.param
 

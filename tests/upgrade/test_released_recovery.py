@@ -1,6 +1,6 @@
 """This release opens the recovered partitions, packed ids and all else that release 0.5 added.
 
-``make_recovery.py`` has written them with the code of that release.
+``make_recovery.py`` has written them with the code of that release, and of each later one.
 """
 
 import gzip
@@ -29,7 +29,7 @@ from upgrade.transactional_producer import Producer
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=["0.5"])
+@pytest.fixture(params=[pytest.param("0.5", marks=pytest.mark.slow), "0.6"])
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "recovery"

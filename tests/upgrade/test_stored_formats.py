@@ -21,6 +21,8 @@ from quorumlog.metadata.levels import (
     LEVEL_0_2,
     LEVEL_0_3,
     LEVEL_0_4,
+    LEVEL_0_6,
+    LEVELS,
     check_level,
     raise_command,
 )
@@ -32,16 +34,19 @@ from upgrade.release import (
     RELEASE_0_3,
     RELEASE_0_4,
     RELEASE_0_5,
+    RELEASE_0_6,
     RELEASES,
     source_of,
 )
 
-IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}
-"""Only new names in a released format belong here, with a test that releases 0.4 and 0.5 keep them
-and work as before (``tests/node/repair/test_lost_events.py``)."""
+IGNORED_BY_RELEASE_0_6: set[str] = set()
+"""Only new names in a released format belong here, with a test that earlier releases keep them and
+work as before."""
 
-NEEDS_LEVEL_0_6: set[str] = set()
-"""All else that release 0.5 does not know."""
+NEEDS_LEVEL_0_7: set[str] = set()
+"""All else that release 0.6 does not know. That level does not exist yet."""
+
+IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}  # tests/node/repair/test_lost_events.py
 
 IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
 
@@ -91,14 +96,15 @@ def names_of(commit):
 
 
 def test_everything_that_an_earlier_release_does_not_know_is_listed():
-    of_0_2, of_0_3, of_0_4, of_0_5 = map(
-        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+    of_0_2, of_0_3, of_0_4, of_0_5, of_0_6 = map(
+        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
     )
     present = set(stored_formats.names())
-    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= present
+    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= of_0_6 <= present
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
     assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
     assert of_0_5 - of_0_4 == IGNORED_BY_RELEASE_0_4
+    assert of_0_6 - of_0_5 == IGNORED_BY_RELEASE_0_5
 
 
 def versions_in(package: Path) -> Counter[str]:
@@ -118,14 +124,15 @@ def versions_in(package: Path) -> Counter[str]:
 
 
 def test_a_feature_level_guards_every_new_format():
-    of_0_4, of_0_5 = (
-        versions_in(source_of(each) / "quorumlog") for each in (RELEASE_0_4, RELEASE_0_5)
+    of_0_4, of_0_5, of_0_6 = (
+        versions_in(source_of(each) / "quorumlog")
+        for each in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
     )
     # The search finds the commit file and the backups that release 0.5 has added without a level.
     assert {'magic b"QLK"', "FORMAT 3"} <= set(of_0_5 - of_0_4)
-    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_5)
-    new_names = set(stored_formats.names()) - names_of(RELEASE_0_5)
-    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_5) == NEEDS_LEVEL_0_6
+    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_6)
+    new_names = set(stored_formats.names()) - names_of(RELEASE_0_6)
+    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_6) == NEEDS_LEVEL_0_7
 
 
 def random_command(rng, state):
@@ -134,6 +141,8 @@ def random_command(rng, state):
     group = rng.randrange(max(1, state.next_group - 8), state.next_group + 1)
     partition = state.group(group)
     config = rng.choice([{}, {}, {"table": True}, {"cleanup": "compact"}, {"key_index": True}])
+    if state.has_level(LEVEL_0_6):
+        config |= rng.choice([{}, {"loss_guard": True}, {"loss_guard": False}])
     topic = {"name": name, "config": config, "candidates": nodes}
     topic |= {"partitions": rng.randrange(3), "replicas": rng.randrange(4)}
     moved = partition and {
@@ -202,7 +211,7 @@ def commands_of_level_0_4(rng, topic):
 
 @pytest.mark.parametrize("release", DOWNGRADES, ids=str)
 def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(release):
-    level = min(release, LEVEL_0_4)
+    level = max(each for each in LEVELS if each <= release)
     rng, state, commands, found = Random(1), MetadataState(), [], []
     for index in range(1, 2000):
         is_raised_now = index == 200 and level > LEVEL_0_2

@@ -24,8 +24,6 @@ _MOVED_IN_0_2 = {"quorumlog.NodeConfig": {"max_record_bytes", "log_level", "log_
 """No order fits the programs of both releases, so that of 0.2 stays."""
 _INTERNAL = {"Producer.reported"}
 """Only other parts of the client called it. Release 0.2 does not have it."""
-_POSITIONAL_IN_0_6 = "Consumer.commit: records must be keyword-only"
-"""Programs write ``commit(record)``. The method had no positional argument before."""
 
 
 @pytest.fixture(scope="module")
@@ -92,7 +90,7 @@ def test_python_names_and_arguments_of_the_release_are_unchanged(release, presen
         for problem, argument in breaks(parameters, now[name], is_newest=release == _NEWEST)
         if problem != "has moved" or argument not in moved.get(name, ())
     ]
-    assert [each for each in found if not each.endswith(_POSITIONAL_IN_0_6)] == []
+    assert found == []
 
 
 @pytest.mark.parametrize("part", ["command line", "grpc", "http"])

@@ -37,7 +37,9 @@ MARK = quorumlog.__version__[2]
 """What the programs below append when they run with this release."""
 
 with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
-with_level_0_4 = pytest.mark.parametrize("earlier", [(0, 4), (0, 5)], ids=level_text)
+from_release_0_4_on = pytest.mark.parametrize(
+    "earlier", [each for each in RELEASES if each >= (0, 4)], ids=level_text
+)
 
 
 @pytest.fixture
@@ -217,9 +219,9 @@ def test_release_0_3_runs_on_the_copy_of_a_directory_from_before_the_raise(new_n
         client.table("config").put("mode", b"slow")
 
 
-@with_level_0_4
+@from_release_0_4_on
 def test_a_release_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path, earlier):
-    node = new_node("a", "--initial-feature-level", "0.4")
+    node = new_node("a", "--initial-feature-level", level_of(level_text(earlier)))
     from_node, from_cluster = new_node("b"), new_node("c")
     restart(node)
     use(node, 0)
@@ -265,14 +267,15 @@ def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path)
     assert use_with(None).stdout == f"{MARK}3{MARK} 0.6\n"
 
 
-@with_level_0_4
+@from_release_0_4_on
 def test_a_release_uses_a_new_shared_directory(tmp_path, earlier):
-    (tmp_path / SETTINGS_NAME).write_text('initial_feature_level = "0.4"')
+    level = level_of(level_text(earlier))
+    (tmp_path / SETTINGS_NAME).write_text(f'initial_feature_level = "{level}"')
     for release in (None, RELEASES[earlier], None):
         printed = run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path).stdout
         wait_for("the end of its process", lambda: not is_served(str(tmp_path)), 60)
     _, minor = earlier
-    assert printed == f"{MARK}{minor}{MARK} 0.4\n"
+    assert printed == f"{MARK}{minor}{MARK} {level}\n"
 
 
 def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):

@@ -143,6 +143,8 @@ def roll(nodes, client, programs, earlier):
     assert client.cluster_status().feature_level == level_of(level_text(earlier))
     assert client.raise_feature_level() == "0.6"
     rollout.wait_for_progress()
+    if earlier not in REFUSALS:
+        return
 
     node = nodes[0]
     rollout.stop(node)
