@@ -215,11 +215,14 @@ async def test_a_record_whose_output_is_lost_is_unfinished(cluster, client, call
 
 
 @pytest.mark.parametrize("kind", ["group", "checkpoint", "queue"])
+@pytest.mark.filterwarnings("ignore:records for topic 'fenced' have failed")
 @on_nodes(1)
 async def test_an_unrelated_producer_fails_no_record(cluster, client, kind):
     await fill(client, 10)
     producer, sink = await fenced_producer(client), Sink()
     opened = client.queue("in", "q", codec=JSON) if kind == "queue" else reader(client, kind)
+    with suppress(StaleFencingToken):  # it fails without any handler, so none is repeated for it
+        await producer.send(b"")
     async with opened as consumer:
         working = asyncio.create_task(consumer.work(sink.handle))
         for _ in range(100):

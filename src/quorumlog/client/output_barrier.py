@@ -3,12 +3,12 @@
 An offset that is committed before the outputs of its record are acknowledged loses them in a crash.
 So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then checks that
 ``lost_count`` has not grown. ``work`` knows the outputs of each record, and waits only for these
-(``handlers/outputs.py``).
+(``handlers/outputs.py``), and for those of unknown origin (``handlers/strays.py``).
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
@@ -17,12 +17,10 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import QuorumlogError
+from quorumlog.handlers.strays import Strays
 from quorumlog.program_warnings import warn_of_loss
 
 T = TypeVar("T")
-
-BRIEF_WAIT_S: Final = 5.0
-"""Longer than a failover."""
 
 MAX_UNCOUNTED: Final = 10_000
 """With more failed futures than this, the oldest is counted without waiting for the program."""
@@ -210,9 +208,10 @@ class OutputBarrier(ClientLosses):
     """The open producers of one client, and all that they have lost, which is never reset. Use it
     in the event loop."""
 
-    def __init__(self, shutdown: Shutdown) -> None:
+    def __init__(self, now_s: Callable[[], float]) -> None:
         super().__init__({})
-        self.shutdown = shutdown
+        self.shutdown = Shutdown(now_s)
+        self.strays = Strays(self.producers, now_s, self.shutdown.is_active)
         self.called_back = ClientLosses(self.producers)
         """The failures that went to ``on_delivery``, which are not in ``lost_count``."""
         self.feeds: dict[Feed, None] = {}
@@ -220,7 +219,6 @@ class OutputBarrier(ClientLosses):
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""
         self._close_deadline_s: float | None = None
-        self._overdue: dict[OpenProducer, list[asyncio.Future[None]]] = {}
 
     def note_flushed(self, producer: OpenProducer) -> None:
         super().note_flushed(producer)
@@ -237,20 +235,6 @@ class OutputBarrier(ClientLosses):
         pending = [each for producer in list(self.producers) for each in producer._send_now()]
         if pending:
             await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers
-
-    async def wait_briefly(self) -> None:
-        """Send all accepted records now, and wait up to ``BRIEF_WAIT_S`` for their outcomes. Later
-        calls skip a producer that took longer, until those records have ended."""
-        self._overdue = {
-            producer: futures
-            for producer, futures in self._overdue.items()
-            if not all(each.done() for each in futures)
-        }
-        sent = {it: it._send_now() for it in list(self.producers) if it not in self._overdue}
-        if pending := [each for futures in sent.values() for each in futures]:
-            _, late = await asyncio.wait(pending, timeout=BRIEF_WAIT_S)
-            if late:
-                self._overdue |= sent
 
     async def deliver_last(self) -> None:
         """Refuse further records, and wait for the accepted ones. All calls together take at most

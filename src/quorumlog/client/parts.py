@@ -134,9 +134,8 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     @part
     def _outputs(self) -> "OutputBarrier":
         from quorumlog.client.output_barrier import OutputBarrier
-        from quorumlog.client.shutdown import Shutdown
 
-        return OutputBarrier(Shutdown(self._clock.monotonic_s))
+        return OutputBarrier(self._clock.monotonic_s)
 
     @property
     def _producers(self) -> "list[OpenProducer]":

@@ -25,14 +25,13 @@ class Shutdown:
         self._began_s = self._deadline_s = -inf
         self._min_close_s = _MIN_CLOSE_S
 
-    @property
-    def _is_active(self) -> bool:
+    def is_active(self) -> bool:
         return self._now_s() < self._deadline_s + _LAPSE_S
 
     def begin(self, grace_s: float = 0.0) -> None:
         """Note a stop, after which handlers may run for ``grace_s``. This takes no lock, so any
         thread and any signal handler may call it."""
-        if not self._is_active:
+        if not self.is_active():
             self._began_s, self._min_close_s = self._now_s(), _MIN_CLOSE_S
         self._deadline_s = max(self._deadline_s, self._began_s + max(_SHUTDOWN_S, grace_s))
 
@@ -40,7 +39,7 @@ class Shutdown:
     async def limit(self) -> AsyncIterator[None]:
         """Cancel the block at the deadline, if there is one, and raise TimeoutError."""
         remaining_s = max(self._deadline_s - self._now_s(), self._min_close_s)
-        timeout = asyncio.timeout(remaining_s if self._is_active else None)
+        timeout = asyncio.timeout(remaining_s if self.is_active() else None)
         try:
             async with timeout:
                 yield

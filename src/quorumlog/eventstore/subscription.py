@@ -90,7 +90,9 @@ class Subscription:
             max_attempts=max_attempts,
         )
         of_events = EventOptions(follow, on_commit, on_dead_letter)
-        work_blocking(self._cursor, self._inbox, self._fill, handler, options, of_events, stop)
+        work_blocking(
+            self._reader, self._cursor, self._inbox, self._fill, handler, options, of_events, stop
+        )
 
     def next_batch(self, timeout_s: float | None = None) -> Sequence[Item]:
         """All items that are ready, for programs that save the position once for many events. Wait
@@ -235,8 +237,8 @@ class AsyncSubscription:
             max_attempts=max_attempts,
         )
         of_events = EventOptions(follow, on_commit, on_dead_letter)
-        _, inbox = self._opened or await self._open()
-        source = EventSource(self._cursor, inbox, self._fill, of_events)
+        reader, inbox = self._opened or await self._open()
+        source = EventSource(reader, self._cursor, inbox, self._fill, of_events)
         try:
             await work_in_tasks(source, handler, options, stop)
         finally:

@@ -10,7 +10,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from quorumlog.errors import TimedOut, WrongContext
+from quorumlog.errors import Closed, TimedOut, WrongContext
 from quorumlog.eventstore.inbox import EventCursor, Inbox
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.handlers.drivers import work_in_threads
@@ -43,6 +43,7 @@ class EventSource(Source):
 
     def __init__(
         self,
+        reader: object,
         cursor: EventCursor,
         inbox: Inbox,
         fill: Callable[[], Awaitable[object]],
@@ -55,6 +56,8 @@ class EventSource(Source):
                 callables.check_function(name, callback)
         if inbox.held_at is not None:
             raise WrongContext(ALREADY_WORKING)
+        with suppress(Closed):  # the first read ends the work
+            self.strays = getattr(reader, "_strays", None)  # only a topic's reader has a client
         self._inbox = inbox
         self._fill = fill
         self._options = options
@@ -119,6 +122,7 @@ class EventSource(Source):
 
 
 def work_blocking(
+    reader: object,
     cursor: EventCursor,
     inbox: Inbox,
     fill: Callable[[float], None],
@@ -137,7 +141,7 @@ def work_blocking(
             with suppress(TimedOut):
                 return await asyncio.wrap_future(reading.submit(fill, _READ_S))
 
-    source = EventSource(cursor, inbox, fill_in_thread, of_events)
+    source = EventSource(reader, cursor, inbox, fill_in_thread, of_events)
     try:
         work_in_threads(source, handler, options, stop, background)
     finally:

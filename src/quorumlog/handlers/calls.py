@@ -33,6 +33,7 @@ class Call:
         is_refused: ``error`` says that the handler cannot run at all.
         committed_count: the records that a transaction of the handler has finished.
         handled_limit: the records from this index on are not handled, even if the handler returns.
+        has_lost_strays: the records are repeated, because of a loss outside the handler's context.
         dropped: the partitions that were given up during the call.
     """
 
@@ -44,7 +45,7 @@ class Call:
         self.input_size = len(records) // len(self.inputs)
         self.outputs = HandlerOutputs()
         self.error: BaseException | None = None
-        self.has_begun = self.is_refused = False
+        self.has_begun = self.is_refused = self.has_lost_strays = False
         self.handled_limit = len(records)
         self.committed_count = 0
         self.dropped: set[Hashable] = set()

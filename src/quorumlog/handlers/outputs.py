@@ -8,7 +8,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from quorumlog.handlers.strays import Watch
 
 
 class Output:
@@ -53,20 +56,22 @@ class HandlerOutputs:
     Attributes:
         input_index: the number of inputs for which the handler has returned.
         is_open: False once the handler has ended. Tasks that it has left behind add nothing.
+        watch: for the records that it may have produced outside its context.
     """
 
-    __slots__ = ("_outputs", "_trusts_callbacks", "input_index", "is_open")
+    __slots__ = ("_outputs", "_trusts_callbacks", "input_index", "is_open", "watch")
 
     def __init__(self, *, trusts_callbacks: bool = False) -> None:
         """``trusts_callbacks``: a failure that ``on_delivery`` gets is no loss."""
         self.input_index = 0
         self.is_open = True
+        self.watch: Watch | None = None
         self._trusts_callbacks = trusts_callbacks
         self._outputs: list[Output] = []
 
     @property
     def is_empty(self) -> bool:
-        return not self._outputs
+        return not self._outputs and not (self.watch and self.watch.failures)
 
     def add(self, output: Output) -> None:
         if self.is_open:

@@ -2,7 +2,7 @@
 
 One task reads records into the lanes, one commits at intervals, and each call has a task. A record
 is *finished* when its handler has returned and its outputs are acknowledged, or when it is stored
-as a dead letter. A lane goes on as soon as the handler returns.
+as a dead letter. A lane goes on as soon as the handler returns, unless it has to wait for strays.
 
 A stop, a failure and a rebalance all give partitions up through :meth:`RecordRunner.release`.
 """
@@ -57,6 +57,7 @@ class RecordRunner:
     ) -> None:
         """``invoke`` runs a call. ``can_cancel``: its cancellation ends the handler."""
         self._source = source
+        self._id = object()
         self._invoke = invoke
         self._options = options
         self._stop = stop
@@ -159,7 +160,10 @@ class RecordRunner:
             await self._until(lambda: len(self._calls) <= 1, None)
             if (loss := await outputs.first_loss()) is not None:
                 self.end(loss)
-        if call is None or call.dropped or self._error is not None or self._source.is_lost:
+            await self._wait_for_strays(call)
+            self._watch_strays(call)
+        has_failed = self._error is not None or self._source.is_lost
+        if call is None or call.dropped or call.has_lost_strays or has_failed:
             self._refuse_transaction(call)
             raise AssignmentLost(self._source.group or "")
         call.committed_count = (outputs.input_index + 1) * call.input_size
@@ -247,8 +251,9 @@ class RecordRunner:
             return
         now_s, next_s = _now_s(), inf
         self._lanes.distribute(now_s)
+        is_paused = self._source.strays is not None and self._source.strays.is_paused
         for lane in list(self._lanes.ready):
-            due_s = self._due_s(lane)
+            due_s = now_s + _CHECK_S if is_paused else self._due_s(lane)
             if due_s <= now_s:
                 records = self._lanes.begin(lane, self._call_size(lane))
                 call = Call(records, self._source, self._options, self._stop)
@@ -278,10 +283,14 @@ class RecordRunner:
         call.error = self._source.decoding_error(call.records[0])
         if call.error is None:
             call.has_begun = True
+            self._watch_strays(call)
             await self._invoke(call)
         call.outputs.is_open = False
         call.outputs.discard_current()
         self._notify()
+        if call.handled_count > call.committed_count:
+            await self._wait_for_strays(call, lane)
+        self._end_watch(call)
         count = call.handled_count
         if self._options.concurrency == 1:
             self._slice_records = 2 * count + 1
@@ -295,6 +304,41 @@ class RecordRunner:
         if (loss := await call.outputs.first_loss()) is not None:
             self.end(loss)
 
+    def _watch_strays(self, call: Call) -> None:
+        if self._source.strays is not None:
+            call.outputs.watch = self._source.strays.begin()
+
+    def _end_watch(self, call: Call) -> None:
+        if self._source.strays is not None and call.outputs.watch is not None:
+            self._source.strays.end(call.outputs.watch)
+
+    async def _wait_for_strays(self, call: Call, lane: Lane | None = None) -> None:
+        """The lane waits too, so that a repeated record stays before the later ones of its key."""
+        source, watch = self._source, call.outputs.watch
+        self._end_watch(call)
+        if source.strays is not None and watch is not None and watch.failures:
+            first = call.records[min(call.committed_count, len(call.records) - 1)]
+            input_id = self._id, source.partition_of(first), source.offset_of(first)
+            verdict = await source.strays.judge(watch, input_id)
+            if verdict is not None:
+                call.has_lost_strays, call.handled_limit = True, 0
+                self._log_failure(first, verdict.error)
+                if verdict.is_own:
+                    if lane is not None:
+                        lane.has_failed = True
+                    self.end(verdict.error)
+        call.outputs.watch = None
+
+    def _log_failure(self, record: Any, error: BaseException) -> None:
+        _log.warning(
+            "handler_failed",
+            partition=self._source.partition_of(record),
+            offset=self._source.offset_of(record),
+            error="",
+            exc_info=error,
+            describe=self._options.describe,
+        )
+
     async def _after_failure(self, lane: Lane, call: Call, error: BaseException) -> bool:
         """Schedule a retry, end the work, or store a dead letter. Returns True for the last."""
         source, options = self._source, self._options
@@ -303,6 +347,13 @@ class RecordRunner:
             return False
         is_committed = call.committed_count > call.outputs.input_index * call.input_size
         if call.is_refused or is_committed or failures.is_fatal(error):
+            return self._give_up(lane, error)
+        if call.has_lost_strays:
+            # The lane returns to an earlier record, which must not be charged with this error.
+            self._log_failure(call.records[call.outputs.input_index * call.input_size], error)
+            may_retry = options.max_attempts > 1 or source.has_dead_letters
+            if may_retry or isinstance(error, AssignmentLost):  # that of a refused transaction
+                return False
             return self._give_up(lane, error)
         lane.failures += 1
         lane.attempts += not is_outage
@@ -314,14 +365,7 @@ class RecordRunner:
         if not (is_retried or source.has_dead_letters):
             return self._give_up(lane, error)
         record = call.records[call.handled_count]
-        _log.warning(
-            "handler_failed",
-            partition=source.partition_of(record),
-            offset=source.offset_of(record),
-            error="",
-            exc_info=error,
-            describe=options.describe,
-        )
+        self._log_failure(record, error)
         if is_retried:
             lane.retry_at_s = _now_s() + options.delay_s(lane.failures, source.rng)
         elif call.input_size > 1:
@@ -356,7 +400,9 @@ class RecordRunner:
 
     def _finish_handled(self, call: Call) -> None:
         count = min(call.outputs.finished_count() * call.input_size, call.handled_limit)
-        self._finish(call, call.records[:count])
+        strays, watch = self._source.strays, call.outputs.watch
+        if strays is None or watch is None or not strays.concern(watch):
+            self._finish(call, call.records[:count])
 
     def _finish(self, call: Call, records: list[Any]) -> None:
         source = self._source
@@ -395,6 +441,7 @@ class RecordRunner:
     ) -> "asyncio.Task[None]":
         def on_done(task: "asyncio.Task[None]") -> None:
             if call is not None:
+                self._end_watch(call)
                 self._finish_handled(call)
                 del self._calls[call]
             if task.cancelled():

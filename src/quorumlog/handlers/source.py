@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 
 from quorumlog.handlers.defaults import DEFAULT_COMMIT_S
 from quorumlog.handlers.offsets import OffsetWindow
+from quorumlog.handlers.strays import Strays
 from quorumlog.runtime.cursor import Stoppable
 
 ALREADY_WORKING: Final = "`work` is running already: call it once, with `concurrency`"
@@ -31,6 +32,7 @@ class Source(ABC):
         window: the records that were read. No commit may pass an unfinished one.
         key_of: records of one partition with equal keys are handled in order. None is no key.
         now_s: a monotonic clock that any thread can read.
+        strays: those of its client. An embedded store has none.
     """
 
     partition_of: Callable[[Any], Hashable]
@@ -42,6 +44,7 @@ class Source(ABC):
         self.has_dead_letters = has_dead_letters
         self.has_undecodable = False
         self.window = OffsetWindow()
+        self.strays: Strays | None = None
         self.group: str | None = None
         self.commit_interval_s = DEFAULT_COMMIT_S
         self.now_s: Callable[[], float] = time.monotonic

@@ -133,6 +133,7 @@ def test_other_threads_stop_and_close_a_consumer(client, kind, options, offset):
 
 @pytest.mark.parametrize("kind", [checkpoint, topics])
 @pytest.mark.parametrize("is_closed_by_reader", [True, False])
+@pytest.mark.filterwarnings("ignore:the records since")
 async def test_a_stop_adds_nothing_to_the_commits_of_a_program(client, kind, is_closed_by_reader):
     async def serve():
         async for record in consumer:
@@ -187,6 +188,7 @@ def test_a_close_after_an_exception_calls_on_revoked_before_it_commits(client):
         lambda own, consumer: own.close(),
     ],
 )
+@pytest.mark.filterwarnings("ignore:the records of group")
 def test_no_close_commits_unless_on_revoked_has_returned(client, end):
     def flush(partitions):
         raise LookupError
@@ -240,12 +242,22 @@ async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client
     assert committed(client) == 5
 
 
-def test_a_bare_close_after_values_warns_and_repeats_the_batch(client):
+def test_a_bare_close_after_unseen_values_warns_and_commits_the_batch(client):
     consumer = group(client)
-    consumer.next_batch().values()
-    with pytest.warns(DeprecationWarning, match="not finished"):
+    marshal.dumps(consumer.next_batch().values())
+    with pytest.warns(DeprecationWarning, match="has skipped are lost"):
         consumer.close()
-    assert committed(client) == 0
+    assert committed(client) == 5
+
+
+def test_a_batch_whose_values_the_loop_has_not_taken_is_delivered_again(client):
+    with group(client) as consumer:
+        for batch in consumer.batches():
+            if batch.start:
+                break
+            for value in batch.values():
+                repr(value)
+    assert committed(client) == 5
 
 
 @KINDS

@@ -55,6 +55,7 @@ async def test_break_commits_the_last_record_and_not_the_rest_of_its_batch(clust
     assert await positions(client) == [4]
 
 
+@pytest.mark.filterwarnings("ignore:the records of group")
 @on_nodes(1)
 async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, client):
     async def read(consumer, seen):
@@ -230,6 +231,7 @@ async def test_a_member_reports_a_dead_cluster_and_then_continues_at_its_commit(
         assert (await anext(consumer)).offset == 3
 
 
+@pytest.mark.filterwarnings("ignore:the records of group")
 def test_a_close_that_cannot_call_back_says_that_it_commits_nothing(caplog):
     with connect("memory:") as client:
         client.create_topic("in")
@@ -237,7 +239,7 @@ def test_a_close_that_cannot_call_back_says_that_it_commits_nothing(caplog):
             producer.send_many([b"a", b"b"])
         for group, count in (("finished-none", 1), ("finished-one", 2)):
             consumer = client.group_consumer("in", group, auto_commit_s=600, on_revoked=print)
-            with consumer, ThreadPoolExecutor(1) as reader:
+            with ThreadPoolExecutor(1) as reader, consumer:
                 for _ in range(count):
                     reader.submit(next, consumer).result()
     [line] = [each for each in caplog.messages if "commit_skipped" in each]

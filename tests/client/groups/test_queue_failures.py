@@ -8,7 +8,6 @@ import pytest
 
 import quorumlog
 from quorumlog import AssignmentLost, Unavailable
-from quorumlog.client.output_barrier import BRIEF_WAIT_S
 from support.coordinators import on_nodes
 from support.group_members import fill, send
 
@@ -49,7 +48,7 @@ async def test_a_job_waits_for_records_that_were_produced_without_its_context(cl
 
 
 @on_nodes(1)
-async def test_a_stuck_producer_delays_only_the_first_job(cluster, client, monkeypatch):
+async def test_a_stuck_producer_without_new_records_delays_no_job(cluster, client, monkeypatch):
     async def handle(job):
         await job.accept()
         if job.offset == 9:
@@ -61,7 +60,7 @@ async def test_a_stuck_producer_delays_only_the_first_job(cluster, client, monke
     async with client.queue("in", "q") as queue:
         start_s = cluster.loop.time()
         await queue.work(handle)
-        assert BRIEF_WAIT_S <= cluster.loop.time() - start_s < 2 * BRIEF_WAIT_S
+        assert cluster.loop.time() - start_s < 1
     producer.abort()
     assert (await client.group("q").describe()).lag == 0
 

@@ -19,9 +19,15 @@ from typing import Any, Generic, Self
 from quorumlog.client.arguments import seconds
 from quorumlog.client.blocking.consumer import Batches
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
+from quorumlog.client.consuming.handling import Ending
 from quorumlog.client.consuming.record_source import in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
-from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch
+from quorumlog.client.groups.consumer import (
+    DEFAULT_MAX_RECORDS,
+    GroupConsumer,
+    failure_as_warning,
+    no_batch,
+)
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
@@ -96,6 +102,8 @@ class SyncGroupConsumer(Generic[V]):
         self._cursor = consumer._cursor
         self._handling = consumer._handling
         self._fill_factor = FillFactor()
+        self._closing = threading.RLock()
+        """A second close must not end the membership during the callback of the first."""
 
     def __enter__(self) -> Self:
         self.open()
@@ -105,6 +113,9 @@ class SyncGroupConsumer(Generic[V]):
         if kind is None:
             self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             self.close()
+        elif self._consumer._ends_between_records(kind):
+            with failure_as_warning():  # the program keeps its own exception
+                self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
                 self._close(has_finished=False, has_revoked=False)
@@ -119,26 +130,37 @@ class SyncGroupConsumer(Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch whose ``values()`` the program has taken is in doubt, unless it is the only batch of
-        a ``with`` block that ends without an exception or a stop.
+        A batch can also be in doubt after ``values()``, whose plain list shows no loops. A warning
+        then says that it will repeat.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
-        thread = threading.get_ident()
+        thread = threading.current_thread()
         ending = self._consumer._ending(thread)
-        last, has_revoked = None, False
-        try:
-            if self._handling.is_reader(thread) and self._consumer._may_call_back(thread, ending):
-                with suppress(Closed):
-                    last = self._background.call(
-                        partial(self._member.last_rebalance, ending.has_finished)
-                    )
-            if last is not None:
-                self._call(last)
-                has_revoked = True
-        finally:
-            self._close(has_finished=ending.has_finished, has_revoked=has_revoked)
+        has_revoked = False
+        with self._closing:
+            try:
+                if self._handling.is_reader(thread):
+                    has_revoked = self._revoke(thread, ending)
+                elif self._member.needs_on_revoked:
+                    # The callback may need the reader's thread, as an SQLite connection does.
+                    with failure_as_warning():
+                        has_revoked = self._revoke(thread, ending)
+            finally:
+                self._close(has_finished=ending.has_finished, has_revoked=has_revoked)
         ending.warn_of_guess()
+
+    def _revoke(self, thread: threading.Thread, ending: Ending) -> bool:
+        """Call the last callback if that is safe. Returns whether it was called."""
+        last = None
+        if self._consumer._may_call_back(thread, ending):
+            with suppress(Closed):
+                last = self._background.call(
+                    partial(self._member.last_rebalance, ending.has_finished)
+                )
+        if last is not None:
+            self._call(last)
+        return last is not None
 
     def _close(self, *, has_finished: bool, has_revoked: bool) -> None:
         with suppress(Closed):
@@ -205,7 +227,7 @@ class SyncGroupConsumer(Generic[V]):
         if (renewer := self._member._services.tables.renewer) is not None:
             self._background.run(renewer.prepare(options.concurrency))
         source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
-        self._handling.note_read(threading.get_ident())  # `close` calls back only in this thread
+        self._handling.note_read(threading.current_thread())  # `close` calls back in this thread
         work_in_threads(source, handler, options, stop, self._background)
 
     def stop(self) -> None:
@@ -223,7 +245,7 @@ class SyncGroupConsumer(Generic[V]):
         member, run = self._member, self._background.run
         if max_records is None:
             max_records = self._fill_factor.next(self._cursor.filled_count) * FILL_RECORDS
-        self._handling.note_read(threading.get_ident())
+        self._handling.note_read(threading.current_thread())
         # If this call is interrupted, its step may run later. It must not find a new record that
         # it would count as processed.
         self._cursor.clear()

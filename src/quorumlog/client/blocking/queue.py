@@ -44,8 +44,8 @@ class SyncJob(Delivery[V]):
         """The record is processed, and is not delivered again.
 
         This first waits for the records that the client's producers have taken; in ``work``, only
-        for those of its handler. If one of them has failed unnoticed, the job is delivered again
-        instead, and this raises ``AssignmentLost``.
+        for those that its handler may have produced. If one of them has failed unnoticed, the job
+        is delivered again instead, and this raises ``AssignmentLost``.
         """
         self._settle_and_wait(ACCEPTED)
 

@@ -91,7 +91,10 @@ class RecordInbox(Generic[V]):
         if record is not None and waiting_bytes < MAX_WAITING_BYTES:
             entry = [record, key, partition, on_delivery]
             output = None
-            if (outputs := current_outputs.get()) is not None:
+            outputs = current_outputs.get()
+            if outputs is None or not outputs.is_open:
+                producer._has_strays = True
+            else:
                 output = entry[_CALLBACK] = CallbackOutput(producer, on_delivery)
                 outputs.add(output)
             self._waiting_bytes += len(record)

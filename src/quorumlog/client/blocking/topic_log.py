@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
@@ -31,6 +31,9 @@ from quorumlog.types import (
     Start,
     VersionedRecord,
 )
+
+if TYPE_CHECKING:
+    from quorumlog.handlers.strays import Strays
 
 
 class TopicLog(Handle):
@@ -157,6 +160,10 @@ class SyncTopicReader:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._reading = asyncio.Lock()
         """A read that was interrupted has to end before the next one begins."""
+
+    @property
+    def _strays(self) -> "Strays":
+        return self._background.call(lambda: self._reader._strays)
 
     @property
     def offset(self) -> int:

@@ -84,9 +84,13 @@ class ConsumedBatch(_Watchable, Generic[V]):
             CodecUnavailable: the batch is compressed, and the library for it is not installed.
             UndecodableValue: the consumer's codec cannot decode a value.
         """
-        # Not a subclass of list, which serializers such as PyYAML refuse.
-        if (handling := self._watcher()) is not None:
-            handling.has_plain_list = True
+        values, handling = self._values(), self._watcher()
+        return values if handling is None else handling.values_list(values, self._place())
+
+    def _place(self) -> tuple[str, int, int]:
+        return self.topic, self.partition, self.start
+
+    def _values(self) -> list[V]:
         if self.codec is not None:
             return [record.value for record in self._records()]
         if (records := self._shared_records()) is not None:
@@ -100,7 +104,7 @@ class ConsumedBatch(_Watchable, Generic[V]):
     def records(self) -> list[ConsumedRecord[V]]:
         """Return the records with keys, headers and offsets. Raises as :meth:`values` does."""
         handling = self._watcher()
-        records = [] if handling is None else handling.new_list()
+        records = [] if handling is None else handling.new_list(self._place())
         records.extend(self._records())
         return records
 
@@ -108,7 +112,9 @@ class ConsumedBatch(_Watchable, Generic[V]):
         """Iterate over the records. After ``UndecodableValue``, the iterator can continue with the
         next record."""
         records, handling = self._records(), self._watcher()
-        return records if handling is None else handling.watched(records, records.__next__)
+        if handling is None:
+            return records
+        return handling.watched(records, records.__next__, self._place())
 
     def _records(self) -> Iterator[ConsumedRecord[V]]:
         shared = self._shared_records()

@@ -370,6 +370,13 @@ class Consumer(RecordSource[V]):
             for partition, reader in self._readers.copy().items()
         }
 
+    def _has_uncommitted(self) -> bool:
+        committed = self._began_at | self._committed
+        return any(
+            reader.next_offset > reader.skip_removed(committed.get(partition, 0))
+            for partition, reader in self._readers.copy().items()
+        )
+
     def _committable(self, partition: int, position: int) -> int:
         window = self._wakeup.window
         return position if window is None else window.committable((self.topic, partition), position)
@@ -506,6 +513,7 @@ class Consumer(RecordSource[V]):
             Unavailable, OutcomeUnknown: as ``AsyncClient.commit_checkpoint``.
         """
         self._commits_at_stop = False
+        self._warns_of_rest &= records is None
         await self.open()
         self._outputs.skip_flushed()
         self._outputs.trusts_callbacks &= records is None

@@ -188,6 +188,9 @@ class MultiTopicConsumer(RecordSource[V]):
             topic: each._positions(processed=processed) for topic, each in self._consumers.items()
         }
 
+    def _has_uncommitted(self) -> bool:
+        return any(each._has_uncommitted() for each in self._consumers.copy().values())
+
     async def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
         if topic not in self._consumers and self._finder.matches(topic):
@@ -245,6 +248,7 @@ class MultiTopicConsumer(RecordSource[V]):
         raised.
         """
         self._commits_at_stop = False
+        self._warns_of_rest &= records is None
         await self.open()
         for consumer in self._consumers.values():
             consumer._outputs.skip_flushed()

@@ -27,6 +27,7 @@ from quorumlog.handlers.defaults import (
     DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime import checks
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
@@ -69,6 +70,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._has_checkpoint = has_checkpoint
         self._commits_at_stop = has_checkpoint and commits_at_stop
         """The first ``commit`` ends this: such a program may have buffered the later records."""
+        self._warns_of_rest = self._commits_at_stop
+        """Until the program names what it has finished, it may still expect that commit."""
         self._has_read_after_stop = False
         self._watcher = self._handling if has_checkpoint else None
         self._unconfirmed: ConsumedBatch[V] | None = None
@@ -122,6 +125,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     @abstractmethod
     async def _commit_processed(self, *, has_finished: bool) -> None:
         """Commit the processed records. With ``has_finished``, that is all that were returned."""
+
+    @abstractmethod
+    def _has_uncommitted(self) -> bool:
+        """Whether records were returned since the last commit. Any thread may call this."""
 
     @abstractmethod
     async def _close(self) -> None:
@@ -217,8 +224,14 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def _ending(self, caller: object) -> Ending:
         """Call this in the thread or task that closes the consumer."""
         if not self._is_commit_due:
+            if self._cursor.is_stopped and self._warns_of_rest and self._has_uncommitted():
+                warn_of_loss(
+                    "the records since the last `commit` will repeat, because the program may have "
+                    "buffered them: commit after the loop too, or pass `auto_commit_s=None`",
+                    may_raise=False,
+                )
             return UNFINISHED
-        is_due = not self._has_read_after_stop
+        is_due = not self._has_read_after_stop and self._has_uncommitted()
         return self._handling.ending(caller, is_stopped=True, is_commit_due=is_due)
 
     async def _end(self, ending: Ending) -> None:
@@ -228,7 +241,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
                 async with self._services.outputs.shutdown.limit_commit():
                     await self._commit_processed(has_finished=has_finished)
         finally:
-            self._commits_at_stop = False
+            self._commits_at_stop = self._warns_of_rest = False
             await self._close()
 
     def _check_no_stream(self) -> None:

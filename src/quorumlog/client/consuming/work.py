@@ -51,6 +51,7 @@ class TopicSource(Source):
         if dead_letter_topic is not None:
             checks.text("dead_letter_topic", dead_letter_topic)
         self.rng = services.rng
+        self.strays = services.outputs.strays
         self._services = services
         self._dead_letter_topic = dead_letter_topic
         self._producer: Producer[bytes] | None = None
@@ -130,6 +131,7 @@ class _Consumer(Protocol):
     _services: ReaderServices
     _has_checkpoint: bool
     _commits_at_stop: bool
+    _warns_of_rest: bool
 
     @property
     def _wakeup(self) -> _Readers: ...
@@ -156,7 +158,7 @@ class CheckpointSource(TopicSource):
             raise WrongContext(ALREADY_WORKING)
         super().attach(runner, call_back)
         consumer._wakeup.window = self.window
-        consumer._commits_at_stop = False
+        consumer._commits_at_stop = consumer._warns_of_rest = False
 
     def _reads(self, topic: str) -> bool:
         return self._consumer._reads(topic)

@@ -59,6 +59,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.selection_feed import Slot
+    from quorumlog.handlers.strays import Strays
 
 
 _WAIT_S: Final = 10.0
@@ -358,6 +359,10 @@ class TopicReader:
         self._ahead: _ReadAhead | None = None
         self._slot: Slot | None = None
         self._is_reading = self._is_released = False
+
+    @property
+    def _strays(self) -> "Strays":
+        return self._client._outputs.strays
 
     def filter_by(self, wanted: ReadFilter) -> None:
         self._wanted = wanted

@@ -5,8 +5,8 @@ callbacks for each *rebalance*: a change of the partitions that are assigned to 
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any, Final, Generic, Self
 
@@ -28,9 +28,11 @@ from quorumlog.handlers.defaults import (
     DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
@@ -101,6 +103,9 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         if kind is None:
             self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
             await self.close()
+        elif self._ends_between_records(kind):
+            with failure_as_warning():  # the program keeps its own exception
+                await self.close()
         else:
             with suppress(QuorumlogError):  # the program keeps its own exception
                 await self._member.close()
@@ -123,8 +128,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch whose ``values()`` the program has taken is in doubt, unless it is the only batch of
-        a ``with`` block that ends without an exception or a stop.
+        A batch can also be in doubt after ``values()``, whose plain list shows no loops. A warning
+        then says that it will repeat.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
@@ -154,6 +159,14 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
             caller, is_stopped=self._cursor.is_stopped, is_commit_due=is_due
         )
 
+    def _ends_between_records(self, kind: type[BaseException]) -> bool:
+        """Whether an exception that ends the ``with`` block is no failure, as when a job reads
+        until a timeout. Without ``on_revoked``, that job would never commit."""
+        is_orderly = issubclass(
+            kind, TimedOut | Closed | SystemExit | KeyboardInterrupt | asyncio.CancelledError
+        )
+        return is_orderly and self._member.needs_on_revoked and not self._member.is_processing
+
     def _may_call_back(self, caller: object, ending: Ending) -> bool:
         if not self._member.is_processing:
             return True
@@ -161,7 +174,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         # it is safer to skip a callback that would commit after a failure.
         is_reader = self._handling.is_reader(caller)
         if self._member.commits_automatically:
-            return is_reader or self._handling.has_task_ended
+            return is_reader or self._handling.has_reader_ended
         return is_reader and not ending.is_interrupted
 
     @property
@@ -371,6 +384,17 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """Begin outputs that are committed together with the positions. Outside of ``work``, it
         needs ``auto_commit_s=None``."""
         return GroupTransaction(self._member)
+
+
+@contextmanager
+def failure_as_warning() -> Iterator[None]:
+    """For a close that calls ``on_revoked`` where the program expects no exception from it."""
+    try:
+        yield
+    except Exception as error:
+        reraise_interruption(error)
+        message = f"on_revoked or the commit after it has failed, so records may repeat: {error!r}"
+        warn_of_loss(message, may_raise=False)
 
 
 def no_batch(is_stopped: bool) -> QuorumlogError:

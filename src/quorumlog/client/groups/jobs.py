@@ -181,13 +181,16 @@ class Delivery(KeepsFormerNames, Generic[V]):
 
     @contextmanager
     def _collecting_outputs(self) -> Iterator[None]:
-        """Surrounds the handler. Only what it produces then decides about this job."""
+        """Surrounds the handler. Only what it may have produced then decides about this job."""
         outputs = self._outputs = HandlerOutputs(trusts_callbacks=True)
+        strays = self._session.outputs.strays
+        watch = outputs.watch = strays.begin()
         token = current_outputs.set(outputs)
         try:
             yield
         finally:
             outputs.is_open = False
+            strays.end(watch)
             if current_outputs.get() is outputs:  # not if the garbage collector closes the handler
                 current_outputs.reset(token)
 
@@ -215,7 +218,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
         if self._call.error is not None:
             raise self._call.error
         if self._outcome is ACCEPTED and self._outputs in self._call.losses:
-            raise AssignmentLost(self.group) from self._call.losses[self._outputs]
+            raise AssignmentLost(self.group) from self._call.losses[self._outputs].error
 
 
 J = TypeVar("J", bound=Delivery[Any])
@@ -251,8 +254,8 @@ class Job(Delivery[V]):
         """The record is processed, and is not delivered again.
 
         This first waits for the records that the client's producers have taken; in ``work``, only
-        for those of its handler. If one of them has failed unnoticed, the job is delivered again
-        instead, and this raises ``AssignmentLost``.
+        for those that its handler may have produced. If one of them has failed unnoticed, the job
+        is delivered again instead, and this raises ``AssignmentLost``.
         """
         await self._settle(ACCEPTED)
 

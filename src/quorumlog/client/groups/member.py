@@ -73,6 +73,7 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicRecreated,
 )
+from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
@@ -441,12 +442,25 @@ class Member(Generic[V]):
         if self._has_announced_end or self._is_closed or is_unusable:
             return None
         self._has_announced_end = True
-        self._has_unfinished = self.is_processing and not has_finished
-        self._last_positions = {each: each.reader.next_offset for each in self._owned.values()}
+        # Another thread or task may take records until the callback has returned.
+        self._has_unfinished = not has_finished
+        self._last_positions = {
+            each: each.reader.next_offset if has_finished else each.reader.processed_offset
+            for each in self._owned.values()
+        }
         self._check_lease()
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
         return Rebalance("revoked", self.assignment) if self._owned else None
+
+    @property
+    def needs_on_revoked(self) -> bool:
+        """Whether a close has records to commit after that callback, and no other callback or
+        handler may be running. Any thread may read this."""
+        if not self.options.has_on_revoked or self._rebalance or self.work:
+            return False
+        due = self._automatic(self._owned.copy().values())
+        return any(position != owned.committed for owned, position in due.items())
 
     @property
     def is_lost(self) -> bool:
@@ -525,6 +539,11 @@ class Member(Generic[V]):
         if not has_revoked and any(at != owned.committed for owned, at in positions.items()):
             reason = "the consumer was closed without a completed call of on_revoked"
             _log.warning("commit_skipped", group=self.group, reason=reason)
+            warn_of_loss(
+                f"the records of group {self.group!r} since its last commit will repeat, because "
+                f"{reason}: call `stop()`, let the loop end, and then close the consumer",
+                may_raise=False,
+            )
         return {
             owned: min(position, flushed[owned])
             for owned, position in positions.items()

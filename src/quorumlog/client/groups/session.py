@@ -5,7 +5,7 @@ One asks the queue's leader for records. Each such request has a *sequence* numb
 be repeated. The other task *settles* records: it sends their outcomes (accept, release, reject or
 give back), as many in one call as have gathered during the previous call.
 
-A call that accepts jobs first waits for their *outputs*: the records that their handlers have
+A call that accepts jobs first waits for their *outputs*: the records that their handlers may have
 produced, or without a handler those of the whole client. If one was lost, the job runs again.
 
 A session ends in steps, which continue if the caller of ``close`` is interrupted: it stops
@@ -14,7 +14,7 @@ receiving, sends the remaining outcomes, and revokes its lease.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -28,6 +28,7 @@ from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
 from quorumlog.handlers.failures import is_cluster_failure
 from quorumlog.handlers.outputs import HandlerOutputs
+from quorumlog.handlers.strays import Verdict
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
@@ -69,7 +70,7 @@ class Settlements:
         self.offsets: dict[tuple[int, bool, int, Outcome, JobOutputs | None], list[int]] = {}
         """The offsets by partition, ``is_redriven``, sequence of their request, outcome, and the
         outputs to wait for."""
-        self.losses: dict[JobOutputs | None, BaseException] = {}
+        self.losses: dict[JobOutputs | None, Verdict] = {}
         self.count = 0
         self.doubt = Doubt()
         self.error: QuorumlogError | None = None
@@ -225,6 +226,8 @@ class Session:
                 return call
             self._unsent.append(call)
             self._has_unsent.set()
+        if isinstance(outputs, HandlerOutputs) and outputs.watch is not None:
+            self.outputs.strays.end(outputs.watch)  # the handler may wait for this call
         if outcome is not ACCEPTED or (isinstance(outputs, HandlerOutputs) and outputs.is_empty):
             outputs = None
         key = job.partition, job.is_redriven, sequence, outcome, outputs
@@ -256,13 +259,24 @@ class Session:
             self._sending.done.set()
             self._sending = None
 
-    async def _send(self, call: Settlements) -> None:
-        if any(outcome is ACCEPTED for *_, outcome, _ in call.offsets):
-            # A handler's own thread pool produces without its context, like an unrelated thread.
-            await self.outputs.wait_briefly()
+    async def _wait_for_outputs(self, call: Settlements) -> None:
         for outputs in dict.fromkeys(outputs for *_, outputs in call.offsets):
             if outputs is not None and (loss := await outputs.first_loss()) is not None:
-                call.losses[outputs] = loss
+                call.losses[outputs] = Verdict(loss, is_own=True)
+        # Concurrently, so that the jobs share a pause.
+        judging: dict[JobOutputs, Awaitable[Verdict | None]] = {}
+        for (partition, is_redriven, _, _, outputs), offsets in call.offsets.items():
+            if not isinstance(outputs, HandlerOutputs) or outputs in call.losses:
+                continue
+            if outputs.watch is not None and outputs.watch.failures:
+                job_id = self.group, self._topic, partition, is_redriven, offsets[0]
+                judging[outputs] = self.outputs.strays.judge(outputs.watch, job_id)
+        for outputs, verdict in zip(judging, await asyncio.gather(*judging.values()), strict=True):
+            if verdict is not None:
+                call.losses[outputs] = verdict
+
+    async def _send(self, call: Settlements) -> None:
+        await self._wait_for_outputs(call)
         request = pb.SettleRequest(
             topic=self._topic, lease=self.lease.id, abandoned_sequence=call.abandoned_sequence
         )
@@ -289,10 +303,10 @@ class Session:
                 name = pb.Settlement.Outcome.Name(each.outcome).lower()
                 self._metrics.settled(self.group, name, len(each.offsets))
 
-    def _after_lost_output(self, partition: int, offset: int, loss: BaseException) -> Outcome:
-        reason = f"a produced record was not stored: {loss}"
+    def _after_lost_output(self, partition: int, offset: int, loss: Verdict) -> Outcome:
+        reason = f"a produced record was not stored: {loss.error}"
         _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
-        if is_cluster_failure(loss):
+        if not loss.is_own or is_cluster_failure(loss.error):
             return GIVEN_BACK
         delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
         return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])

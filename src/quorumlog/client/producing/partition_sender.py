@@ -112,11 +112,11 @@ class SenderOwner(Protocol):
         """A batch of ``partition`` was closed for further records."""
         ...
 
-    def _batch_stored(self, batch: ProducerBatch) -> None:
+    def _batch_stored(self, partition: int, batch: ProducerBatch) -> None:
         """A batch was acknowledged."""
         ...
 
-    def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
+    def _batch_failed(self, partition: int, batch: ProducerBatch, error: QuorumlogError) -> None:
         """A batch has failed, and its futures have the error."""
         ...
 
@@ -402,7 +402,7 @@ class PartitionSender:
         self._owner._released(batch.size_bytes)
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
-        self._owner._batch_stored(batch)
+        self._owner._batch_stored(self._partition, batch)
         if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
             self._owner._callbacks.add(calls, self._loop)
         if self._barriers:
@@ -459,7 +459,7 @@ class PartitionSender:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
             if calls := batch.fail(error):
                 self._owner._callbacks.add(calls, self._loop)
-            self._owner._batch_failed(batch, error)
+            self._owner._batch_failed(self._partition, batch, error)
         self._end_barriers()
 
     def _set_timer(self) -> None:

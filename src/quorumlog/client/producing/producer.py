@@ -74,6 +74,7 @@ from quorumlog.errors import (
     TimedOut,
 )
 from quorumlog.handlers.outputs import HandlerOutputs, Output, current_outputs
+from quorumlog.handlers.strays import Target
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
@@ -265,6 +266,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._pacer = Pacer()
         self._handler_outputs: dict[asyncio.Future[Any], _FutureOutput] = {}
         """The unacknowledged records with futures that handlers have produced."""
+        self._target = Target(topic, options.fencing_token)
+        self._has_strays = False
 
     def __del__(self) -> None:
         # A running event loop refers to a producer that has records, so this one's has ended.
@@ -369,6 +372,8 @@ class Producer(KeepsFormerNames, Generic[V]):
                 self._buffer.size_bytes += len(record)
                 if (outputs := current_outputs.get()) is not None:
                     self._attribute(future, outputs)
+                else:
+                    self._has_strays = True
                 self._add(record, key, partition, future)
         except BaseException as error:
             if span is not None:
@@ -429,6 +434,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         if (outputs := current_outputs.get()) is not None:
             self._add(record, key, partition, self._attribute(on_delivery, outputs))
         else:
+            self._has_strays = True
             self._add(record, key, partition, on_delivery)
         if self._buffer.size_bytes >= self._turn_end_bytes:
             await asyncio.sleep(0)  # the senders take the batches
@@ -544,6 +550,8 @@ class Producer(KeepsFormerNames, Generic[V]):
             self._services.outputs.note_flushed(self)
             if (outputs := current_outputs.get()) is not None:
                 outputs.note_raised(self)
+                if outputs.watch is not None:
+                    self._services.outputs.strays.note_raised(self, outputs.watch)
             raise
 
     async def close(self) -> None:
@@ -720,13 +728,14 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._unreported is None:
             self._unreported = error
 
-    def _batch_stored(self, batch: ProducerBatch) -> None:
+    def _batch_stored(self, partition: int, batch: ProducerBatch) -> None:
+        self._services.outputs.strays.note_stored(self, partition)
         if self._handler_outputs:
             for future in batch.futures():
                 if (output := self._handler_outputs.pop(future, None)) is not None:
                     output.end(None)
 
-    def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
+    def _batch_failed(self, partition: int, batch: ProducerBatch, error: QuorumlogError) -> None:
         self._failed(error)
         outputs = self._services.outputs
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
@@ -734,6 +743,10 @@ class Producer(KeepsFormerNames, Generic[V]):
             outputs.note_lost(without_callback, error, self)
         if with_callback := len(batch.callbacks) - without_callback:
             outputs.called_back.note_lost(with_callback, error, self)
+        strays: list[Output] = []
+        if any(is_unwatched(it) and not isinstance(it, Output) for it in batch.callbacks.values()):
+            strays.append(Output(self))
+            strays[0].end(error)
         for future, record_count in batch.futures().items():
             failure = None
             if not future.is_watched:
@@ -742,9 +755,12 @@ class Producer(KeepsFormerNames, Generic[V]):
                 outputs.note_failed(failure)
             else:
                 future.peek_error()  # asyncio would log it after an interrupted `send_many`
-            if (output := self._handler_outputs.pop(future, None)) is not None:
-                output.failure = failure
-                output.end(error)
+            if (output := self._handler_outputs.pop(future, None)) is None:
+                output = _FutureOutput(self)
+                strays.append(output)
+            output.failure = failure
+            output.end(error)
+        outputs.strays.note_failed(self, partition, strays)
 
     # ------------------------------------------------------------------------------ inside
 
@@ -828,7 +844,9 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> None:
         """Add a record after waiting for the limit of its size, the layout and the buffer."""
         routes = self._services.routes
-        self._services.affinity.check_loop(asyncio.get_running_loop())
+        loop = asyncio.get_running_loop()
+        self._services.affinity.check_loop(loop)
+        self._loop = loop
         key = None if key is None else as_bytes("a key", key)
         partition = argument(partition)
         encode = partial(encode_fields, content, key, headers, timestamp=timestamp)
@@ -848,7 +866,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self, receiver: DeliveryFuture[Any] | OnDelivery, outputs: HandlerOutputs | None
     ) -> Receiver:
         """Make accepted records outputs of their handler, if any. Returns the receiver to use."""
-        if outputs is None:
+        if outputs is None or not outputs.is_open:
+            self._has_strays = True
             return receiver
         if callable(receiver):
             callback = CallbackOutput(self, receiver)

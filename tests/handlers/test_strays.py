@@ -1,0 +1,184 @@
+"""Records that a client produces outside the context of its running handlers."""
+
+import asyncio
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context
+
+import pytest
+
+import quorumlog
+from quorumlog import StaleFencingToken
+from quorumlog.eventstore import NewEvent
+from support.coordinators import on_nodes
+from support.group_members import fill, send
+
+
+def reader(client, kind, max_attempts=1):
+    if kind == "queue":
+        return client.queue("in", "g", max_attempts=max_attempts)
+    if kind == "subscription":
+        return client.event_store("in").subscribe()
+    return client.consumer("in", **{kind: "g"})
+
+
+async def prepare(client, count):
+    """Returns a producer whose records are refused."""
+    await fill(client, "in", 1, count)
+    await client.create_topic("out")
+    await client.fence("out", 0, 2)
+    return client.producer("out", fencing_token=1)
+
+
+def without_context(coroutine):
+    return asyncio.create_task(coroutine, context=Context())
+
+
+async def work_for(duration_s, consumer, handle, **options):
+    async with consumer:
+        asyncio.get_running_loop().call_later(duration_s, consumer.stop)
+        await consumer.work(handle, **options)
+
+
+async def lag(client):
+    return (await client.group("g").describe()).lag
+
+
+async def dead_letter_count(client):
+    return await client.offset("in.g.dead-letters", 0, "latest")
+
+
+@pytest.mark.parametrize("kind", ["queue", "group", "checkpoint", "subscription"])
+@pytest.mark.parametrize("call", ["produce", "submit", "submit_many"])
+def test_a_refused_record_of_a_thread_pool_repeats_its_input_without_an_attempt(kind, call):
+    def handle(_):
+        producers.append(client.producer("out", fencing_token=len(producers) + 1))
+        pool.submit(getattr(producers[-1], call), [b""] if "many" in call else b"").result()
+        if len(producers) == 2:
+            consumer.stop()
+
+    producers = []
+    with quorumlog.connect("memory:") as client, ThreadPoolExecutor(1) as pool:
+        client.event_store("in").append("order-1", NewEvent({}, "placed"))
+        client.create_topic("out")
+        client.fence("out", 0, 2)
+        with reader(client, kind) as consumer:
+            consumer.work(handle)
+        for producer in producers:
+            producer.abort()
+        assert client.offset("out", 0, "latest") == 1
+
+
+@pytest.mark.parametrize("accepts", [False, True])
+@on_nodes(1)
+async def test_a_job_whose_stray_is_always_refused_becomes_a_dead_letter(cluster, client, accepts):
+    async def handle(job):
+        attempts.append(job.attempt)
+        await without_context(producer.produce(b""))
+        if accepts:
+            await job.accept()
+
+    producer, attempts = await prepare(client, 3), []
+    await work_for(30, reader(client, "queue", 2), handle, concurrency=2)
+    producer.abort()
+    assert (Counter(attempts), await dead_letter_count(client)) == ({1: 9, 2: 3}, 3)
+
+
+@pytest.mark.parametrize("has_transaction", [False, True])
+@on_nodes(1)
+async def test_a_stray_that_is_always_refused_ends_the_work(cluster, client, has_transaction):
+    async def handle(record):
+        if record.offset == 4:
+            await without_context(producer.produce(b""))
+        if has_transaction:
+            await consumer.transaction().append("copy", b"").commit()
+
+    producer, consumer = await prepare(client, 6), reader(client, "group")
+    await client.create_topic("copy")
+    with pytest.raises(StaleFencingToken):
+        await work_for(30, consumer, handle)
+    producer.abort()
+    assert await lag(client) == 2
+    assert await client.offset("copy", 0, "latest") == 4 * has_transaction
+
+
+@on_nodes(1)
+async def test_a_task_that_an_earlier_job_has_started_produces_for_a_later_one(cluster, client):
+    async def write():
+        await is_due.wait()
+        await producer.produce(b"")
+
+    async def handle(job):
+        offsets.append(job.offset)
+        if job.offset == 0:
+            writers.append(asyncio.create_task(write()))
+        else:
+            is_due.set()
+            await writers[0]
+
+    producer, is_due, offsets, writers = await prepare(client, 2), asyncio.Event(), [], []
+    await work_for(5, reader(client, "queue"), handle)
+    producer.abort()
+    assert offsets == [0, 1, 1]
+
+
+@on_nodes(1)
+async def test_an_error_that_the_handler_has_taken_repeats_nothing(cluster, client):
+    async def handle(job):
+        offsets.append(job.offset)
+        future = await without_context(producer.submit(b""))
+        with suppress(StaleFencingToken):
+            await (future if job.offset else producer.flush())
+
+    producer, offsets = await prepare(client, 2), []
+    await work_for(5, reader(client, "queue"), handle)
+    producer.abort()
+    assert offsets == [0, 1]
+
+
+@pytest.mark.parametrize("kind", ["queue", "group"])
+@pytest.mark.parametrize("concurrency", [1, 3])
+@pytest.mark.parametrize("interval_s", [0.07, 1.3])
+@on_nodes(1)
+async def test_an_unrelated_producer_repeats_busy_handlers_at_most_once(
+    cluster, client, kind, concurrency, interval_s
+):
+    async def report():
+        while True:
+            await asyncio.sleep(interval_s)
+            await producer.produce(b"")
+
+    async def handle(record):
+        runs[record.offset] += 1
+        await asyncio.sleep(2)
+
+    producer, runs = await prepare(client, 6), Counter()
+    reporting = asyncio.create_task(report())
+    with pytest.warns(RuntimeWarning, match="records for topic 'out' have failed"):
+        await work_for(40, reader(client, kind), handle, concurrency=concurrency)
+    reporting.cancel()
+    producer.abort()
+    assert (len(runs), await lag(client)) == (6, 0)
+    assert max(runs.values()) <= 2
+    assert kind != "queue" or await dead_letter_count(client) == 0
+
+
+@pytest.mark.parametrize("kind", ["queue", "group"])
+@on_nodes(3)
+async def test_an_input_is_unfinished_while_its_stray_has_no_leader(cluster, client, kind):
+    async def handle(_):
+        await without_context(producer.produce(b""))
+
+    await fill(client, "in", 1)
+    await client.create_topic("out", replicas=1)
+    [holder] = cluster.metadata.partition("out", 0).replicas
+    async with client.producer("out") as producer, reader(client, kind) as consumer:
+        cluster.crash(cluster.nodes[holder])
+        await send(client, "in", [b""])
+        working = asyncio.create_task(work_for(40, consumer, handle))
+        await asyncio.sleep(20)
+        assert await lag(client) == 1
+        cluster.restart(cluster.nodes[holder])
+        await working
+    assert (await lag(client), await client.offset("out", 0, "latest")) == (0, 1)
