@@ -24,9 +24,11 @@ _FORK_SERVER: Final = "runs in its own process, from which the nodes of test clu
 _LOOPS: Final = "released loops over a consumer do not say whether a record is finished"
 _SIGNALS: Final = "nothing else tells a signal handler's exception from the library's own"
 _SNAPSHOTS: Final = "released aggregates rely on a change of their code to invalidate snapshots"
+_RETRIES: Final = "released commands rely on an error if a conflict finds their inputs consumed"
 
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {
+        "eventstore/aggregates/retry_check.py": _RETRIES,
         "client/consuming/handling.py": _LOOPS,
         "signal_handlers.py": _SIGNALS,
         "program_warnings.py": "a warning names the program's line, and only its own arguments",
@@ -34,12 +36,14 @@ EXCEPTIONS: Final[Exceptions] = {
         "tracing/spans.py": "formats a traceback without source lines and messages",
     },
     "bytecode": {
+        "eventstore/aggregates/retry_check.py": _RETRIES,
         "client/consuming/handling.py": _LOOPS,
         "signal_handlers.py": _SIGNALS,
         "eventstore/aggregates/dynamic_code.py": _SNAPSHOTS,
         "eventstore/aggregates/fingerprint.py": _SNAPSHOTS,
     },
     "heap scans": {
+        "eventstore/aggregates/retry_check.py": _RETRIES,
         "net/grpc_use.py": "a fork must follow the collection of closed channels, and keep others",
         "testing/fork_server.py": _FORK_SERVER,
     },

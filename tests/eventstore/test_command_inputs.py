@@ -46,6 +46,15 @@ class Importer:
         return cart.add(self.rows)
 
 
+class Restarting:
+    def __iter__(self):
+        self.items = iter("x" if not vars(self) else "y")
+        return self
+
+    def __next__(self):
+        return next(self.items)
+
+
 def closure(method, items):
     return [lambda cart: method(cart, items)]
 
@@ -67,6 +76,11 @@ REPLAYED = {
     "generator": lambda: [Cart.add, (item for item in "xy")],
     "endless": lambda: [lambda c, i: c.add([next(i), next(i)]), itertools.cycle("xyz")],
     "file": lambda: [lambda cart, file: cart.add(file.read()), io.StringIO("xy")],
+    "restarting": lambda: [lambda cart, items: cart.add([*items, *items]), Restarting()],
+    "tee": lambda: [
+        lambda c, i: c.add(a for a, _ in zip(*itertools.tee(i), strict=True)),
+        iter("xy"),
+    ],
     "csv": lambda: [lambda c, rows: c.add(r["a"] for r in rows), csv.DictReader("axy")],
     "passed twice": lambda: [lambda c, a, b: c.add([next(a), next(b)]), *[iter("xy")] * 2],
     "in a list": lambda: [lambda cart, parts: cart.add(parts.pop()), [0, iter("xy")]],
@@ -167,11 +181,52 @@ def test_a_file_in_a_dict_gives_a_warning_but_does_not_prevent_the_retry(shop):
     assert shop.events() == ["a", "b", "x"]
 
 
-def test_a_decision_runs_once_for_each_attempt_whatever_it_captures(shop):
-    ids = iter(["999", "1"])
+@pytest.mark.parametrize("name", CONSUMED)
+def test_a_conflict_is_raised_if_the_input_is_consumed(shop, name):
     shop.race()
-    shop.execute(lambda cart: cart.add(next(ids)))
-    assert shop.events() == ["a", "b", "1"]
+    with pytest.raises(quorumlog.WrongExpectedVersion, match="has consumed"):
+        shop.execute(*CONSUMED[name]())
+    assert shop.events() == ["a", "b"]
+
+
+def test_a_decision_that_draws_ids_from_a_generator_is_retried_with_a_warning(shop):
+    ids = (str(number) for number in itertools.count())
+    shop.race()
+    with pytest.warns(RuntimeWarning, match="skips what its decision has taken"):
+        shop.execute(lambda cart: cart.add(next(ids)))
+    assert shop.events() == ["a", "b", "2"]
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+def test_a_decision_can_use_an_iterator_as_an_object(shop, has_conflict):
+    def decide(cart, rows):
+        assert isinstance(rows, csv.DictReader)
+        assert (rows, repr(rows), vars(rows)) == (reader, repr(reader), vars(reader))
+        rows.fieldnames = ["item"]
+        return cart.add(row["item"] for row in rows)
+
+    reader = csv.DictReader("xy")
+    if has_conflict:
+        shop.race()
+    shop.execute(decide, reader)
+    assert (shop.events()[-1], reader.fieldnames) == ("xy", ["item"])
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+def test_the_caller_sees_the_changes_of_a_container_with_an_iterator(shop, has_conflict):
+    def decide(cart, order, notes):
+        order["count"] += order.pop("step")
+        notes.append("seen")
+        return cart.add(next(order["items"]))
+
+    items = iter("xy")
+    order, notes = {"items": items, "count": 0, "step": 1}, [items]
+    if has_conflict:
+        shop.race()
+    shop.execute(decide, order, notes)
+    assert (order, notes) == ({"items": items, "count": 1}, [items, "seen"])
+    assert order["items"] is notes[0] is items
+    assert (shop.events()[-1], list(items)) == ("x", ["y"])
 
 
 def test_a_decision_with_random_values_and_counters_is_retried(shop):

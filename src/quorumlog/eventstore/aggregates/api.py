@@ -73,7 +73,7 @@ class Aggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or an argument is a file that cannot be rewound for a retry.
+                all attempts, or in one that has consumed an input which cannot be rewound.
                 Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
@@ -132,7 +132,7 @@ class AsyncAggregates(Generic[S]):
 
         Raises:
             WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
-                all attempts, or an argument is a file that cannot be rewound for a retry.
+                all attempts, or in one that has consumed an input which cannot be rewound.
                 Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.

@@ -6,7 +6,7 @@ events that it returns:
 1. Read the present state (``states.py``).
 2. Decide, and try the fold on the new events.
 3. Append them on the condition that the stream still has the version of step 1. After a conflict,
-   wait a moment, and begin again.
+   wait a moment, and begin again with the same inputs (``inputs.py``, ``retry_check.py``).
 
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
@@ -185,6 +185,7 @@ class Engine(Generic[S]):
     ) -> None:
         self._store = store
         self._calls = store._calls
+        self._state_class = cls
         self._states = States(store, cls, fold, version, snapshot_every)
         self._max_attempts = checks.number("max_attempts", max_attempts)
 
@@ -197,7 +198,7 @@ class Engine(Generic[S]):
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
         """Read, decide and append, until there is no conflict or no attempt is left."""
         inputs = Inputs(command.arguments)
-        decision = self._decide(command, inputs.arguments(), await self._states.current(key))
+        decision = self._decide(command, inputs, await self._states.current(key))
         conflicts = 0
         while decision.records:
             try:
@@ -212,12 +213,12 @@ class Engine(Generic[S]):
                 conflicts += 1
                 if conflicts >= self._max_attempts or command.expected not in (None, PRESENT):
                     raise
-                inputs.rewind(conflict)
+                last_conflict = conflict
             else:
                 return await self._result(key, command, decision, receipt)
             delay_s = delay_after(conflicts, _FIRST_DELAY_S, _MAX_DELAY_S)
             await self._calls.sleep(SystemRandom().uniform(0, delay_s))
-            decision = self._decide(command, inputs.arguments(), await self._states.current(key))
+            decision = await self._decide_again(key, command, inputs, decision, last_conflict)
         # The command may fail, or do nothing, only because the state has its events already.
         if repeated := await self._repeated(key, command):
             return repeated
@@ -225,9 +226,50 @@ class Engine(Generic[S]):
             raise decision.error
         return self._aggregate(decision.base)
 
-    def _decide(
-        self, command: Command, arguments: tuple[object, ...], base: Snapshot | None
+    async def _decide_again(
+        self,
+        key: bytes,
+        command: Command,
+        inputs: Inputs,
+        earlier: _Decision,
+        conflict: WrongExpectedVersion,
     ) -> _Decision:
+        """Decide on the present state. The decision has ``conflict`` as its error if ``earlier``
+        has consumed an input."""
+        from quorumlog.eventstore.aggregates.retry_check import RetryCheck
+
+        # Before the read, because any time between the read and the append invites a conflict.
+        check = RetryCheck(command.decide, self._state_class, inputs, conflict)
+        base = await self._states.current(key)
+        decision = earlier
+
+        def retry() -> list[object] | Exception:
+            nonlocal decision
+            decision = self._decide(command, inputs, base)
+            return self._outcome(decision)
+
+        def probe() -> list[object] | Exception:
+            return self._outcome(self._decide(command, inputs, earlier.base))
+
+        try:
+            check.verify(self._outcome(earlier), retry(), probe, retry)
+        except WrongExpectedVersion:
+            conflict.__cause__ = decision.error
+            return _Decision(base, [], error=conflict)
+        inputs.warn_of_unbuffered()
+        return decision
+
+    def _outcome(self, decision: _Decision) -> list[object] | Exception:
+        """The error of ``decision``, or what it would store, without the random ids of events."""
+        if decision.error is not None:
+            return decision.error
+        trials = stored_records(decision.records, NO_POSITION, 0, 0)
+        return [
+            (event.data, {**trial.headers, RECORD_ID: None}, trial.event_time_ms)
+            for event, trial in zip(events_of(self._store._types, trials), trials, strict=True)
+        ]
+
+    def _decide(self, command: Command, inputs: Inputs, base: Snapshot | None) -> _Decision:
         """Call ``decide`` on a copy of ``base``. An error is returned as a part of the decision,
         because it does not count for a repeated command.
 
@@ -239,7 +281,8 @@ class Engine(Generic[S]):
         types, states = self._store._types, self._states
         began_ms = time.time_ns() // 1_000_000
         try:
-            events = command.events(states.copy_of(base), arguments, types)
+            with inputs as arguments:
+                events = command.events(states.copy_of(base), arguments, types)
             records = new_records(types, events, command.caused_by, command.metadata)
             if not records:
                 return _Decision(base, records)
