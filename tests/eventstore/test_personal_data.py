@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import closing
 from dataclasses import make_dataclass
+from datetime import date
 from enum import Enum
 from uuid import UUID
 
@@ -11,7 +12,7 @@ import pytest
 import quorumlog
 from quorumlog.cli.main import run
 from quorumlog.client.events import dead_letters
-from quorumlog.eventstore import EventTypes, NewEvent, SqliteSubjectKeys
+from quorumlog.eventstore import AsyncEventStore, EventTypes, NewEvent, SqliteSubjectKeys
 from quorumlog.projections import Projection, ProjectionRunner
 from quorumlog.protocol.job_headers import ORIGIN_OFFSET, ORIGIN_TOPIC
 
@@ -22,7 +23,7 @@ def readable(count, event):
     return count + (not event.is_erased)
 
 
-@pytest.mark.parametrize("subject", [UUID(int=1), 7, Person.ADA])
+@pytest.mark.parametrize("subject", [UUID(int=1), 7, Person.ADA, date(2000, 1, 1), b"ada", 1.5])
 def test_forget_takes_the_value_of_the_subject_field(subject):
     moved, types = make_dataclass("Moved", [("who", type(subject))]), EventTypes()
     types.add(moved, "moved", subject="who")
@@ -32,6 +33,28 @@ def test_forget_takes_the_value_of_the_subject_field(subject):
         store.append("a", moved(subject))
         assert store.forget(subject)
         assert store.load("a").events[0].is_erased
+
+
+NO_SUBJECTS = [["7"], ("7",), {"7"}, {"id": "7"}, b"7", 7.0, True, None, iter("7"), object()]
+
+
+def test_forget_refuses_an_object_that_names_nobody():
+    with quorumlog.open_event_store(None, subject_keys=SqliteSubjectKeys(None)) as store:
+        store.append("a", NewEvent(0, "t", subject="7"))
+        for value in NO_SUBJECTS:
+            with pytest.raises(quorumlog.InvalidArgument, match="nothing was erased"):
+                store.forget(value)
+        assert store.forget(Enum("Customer", {"ADA": 7}, type=int).ADA)
+        assert not any(map(store.forget, ["7", 7, UUID(int=7)]))
+
+
+async def test_forget_refuses_an_object_that_names_nobody_with_asyncio():
+    async with quorumlog.open_async(None, key_index=True) as log:
+        with closing(SqliteSubjectKeys(None)) as keys:
+            store = AsyncEventStore(log, subject_keys=keys)
+            for value in NO_SUBJECTS:
+                with pytest.raises(quorumlog.InvalidArgument, match="nothing was erased"):
+                    await store.forget(value)
 
 
 def test_a_missing_subject_field_is_refused():

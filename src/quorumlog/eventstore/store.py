@@ -51,6 +51,7 @@ from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import (
     Subjects,
     UsedKey,
+    check_is_name,
     names_of,
     ranges_from_end,
     subjects_of,
@@ -413,6 +414,7 @@ class EventStore:
         remain, with their types, times and metadata: see :attr:`Event.is_erased`.
 
         Raises:
+            InvalidArgument: ``subject`` has another type, and its ``str`` names no key.
             KeyMissing: the subject keys are not those of this store.
             PermissionDenied: a rule denies this client `delete` on the topic.
         """
@@ -424,6 +426,8 @@ class EventStore:
             self._cache.forget(name)
             if self._subjects.forget(name):
                 had_key = True
+        if not had_key:
+            check_is_name(subject)
         return had_key
 
     def forget_lost_keys(self) -> int:

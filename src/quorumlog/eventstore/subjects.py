@@ -17,8 +17,10 @@ key file, an unknown old key is *doubtful*: it was either forgotten, or belongs 
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from numbers import Integral
 from os import PathLike
 from typing import Final, NamedTuple, cast
+from uuid import UUID
 
 from quorumlog.errors import (
     ConfigError,
@@ -76,7 +78,22 @@ def names_of(subject: object) -> set[str]:
     and a ``NewEvent`` the text itself. These differ for a member of ``class Kind(str, Enum)``."""
     if isinstance(subject, str):
         return {str(subject), str.__str__(subject)}
+    if isinstance(subject, int) and not isinstance(subject, bool):
+        return {str(subject), int.__repr__(subject)}
     return set() if subject is None else {str(subject)}
+
+
+def check_is_name(subject: object) -> None:
+    """Raise unless a missing key proves that ``subject`` has no readable data.
+
+    A subject field can have any type, so ``forget`` tries the ``str`` of any object first. But a
+    list or a database row without a key is more likely a mistake than a forgotten person.
+    """
+    if isinstance(subject, bool) or not isinstance(subject, str | UUID | Integral):
+        raise InvalidArgument(
+            f"nothing was erased, because this {type(subject).__name__} names no subject with a "
+            "key: call `forget` for each subject, with a str, UUID or int"
+        )
 
 
 def ranges_from_end(start: int, end: int, losses: Sequence[range]) -> Iterator[tuple[int, int]]:
