@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -229,6 +230,9 @@ def test_code_that_cannot_be_followed_has_snapshots_only_with_a_version(
     with pytest.warns(RuntimeWarning, match="Pass `version=`") as warned:
         assert load(1) == 1
     assert [each.filename for each in warned] == [__file__]
+    with warnings.catch_warnings(record=True, action="error") as shown:
+        assert load(1) == 1
+    assert len(shown) == 1
     assert load(1, version=2) == 1
 
 

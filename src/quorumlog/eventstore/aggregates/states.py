@@ -44,7 +44,7 @@ from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncSnapshotStore, EventLog, SnapshotStore
 from quorumlog.eventstore.subjects import Subjects, UsedKey, used_keys
 from quorumlog.eventstore.translation import events_of, is_event, stored_records
-from quorumlog.program_warnings import warn_of_argument
+from quorumlog.program_warnings import warn_of_argument, warn_of_loss
 from quorumlog.runtime import callables, checks
 from quorumlog.scalars import argument
 from quorumlog.types import (
@@ -346,11 +346,17 @@ class States(Generic[S]):
         if codec.blind_spot is None or self._has_version:
             return codec
         self._stored = None
-        warn_of_argument(
+        message = (
             f"the aggregates of {self._cls.__name__} replay their streams without stored "
             f"snapshots, because a change of their code could go unnoticed: {codec.blind_spot}. "
             "Pass `version=` to `aggregates`, and increase it whenever the fold changes"
         )
+        try:
+            warn_of_argument(message)
+        except (
+            RuntimeWarning
+        ):  # the state is right, so a program that makes errors of warnings runs
+            warn_of_loss(message, may_raise=False)
         return None
 
     async def _read_stored(self, key: bytes) -> Snapshot | None:
