@@ -37,7 +37,7 @@ def test_the_archive_has_each_format_that_the_release_added(data):
 
     metadata = json.loads(state_of(0))
     assert metadata["level"] == "0.6"
-    assert "0.6" in json.loads((data / "stopped/node.json").read_text()).values()
+    assert json.loads((data / "stopped/node.json").read_text())["level"] == [0, 6]
     configs = {topic["name"]: topic["config"] for topic in metadata["topics"]}
     assert configs["guarded"]["loss_guard"]
     assert configs["limited"]["retention_records"] == 1000
