@@ -31,6 +31,7 @@ from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.commands import BARRIER
+from quorumlog.metadata.description import describe
 from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.partition.bucket.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.protocol._pb import backup_pb2 as pb
@@ -88,7 +89,7 @@ class BackupService:
         return pb.ClusterDescription(
             cluster_id=broker.metadata.cluster_id,
             time_ms=time_ms,
-            metadata=broker.metadata.snapshot(),
+            metadata=describe(broker.metadata.contents()),
             encrypted=broker.log_reading.is_encrypted,
         )
 

@@ -808,25 +808,27 @@ class MetadataState:
 
     def snapshot(self) -> bytes:
         """The state as bytes. Equal states give equal bytes."""
-        return metadata_snapshot.encode(
-            Contents(
-                applied_index=self.applied_index,
-                next_group=self.next_group,
-                next_producer_id=self.next_producer_id,
-                nodes=tuple(self.nodes()),
-                removed=tuple(sorted(self._nodes.removed)),
-                voters=self._nodes.voters,
-                voters_index=self._nodes.voters_index,
-                topics=tuple(self.topics()),
-                settings=self.settings,
-                free_index=self.free_index,
-                policy=self.policy,
-                level=self._raised_level,
-                restored=self.restored,
-                deleted=tuple(self.deleted_topics()),
-                quotas=self.quotas,
-                last_backup=self.last_backup,
-            )
+        return metadata_snapshot.encode(self.contents())
+
+    def contents(self) -> Contents:
+        """What a snapshot of the state has."""
+        return Contents(
+            applied_index=self.applied_index,
+            next_group=self.next_group,
+            next_producer_id=self.next_producer_id,
+            nodes=tuple(self.nodes()),
+            removed=tuple(sorted(self._nodes.removed)),
+            voters=self._nodes.voters,
+            voters_index=self._nodes.voters_index,
+            topics=tuple(self.topics()),
+            settings=self.settings,
+            free_index=self.free_index,
+            policy=self.policy,
+            level=self._raised_level,
+            restored=self.restored,
+            deleted=tuple(self.deleted_topics()),
+            quotas=self.quotas,
+            last_backup=self.last_backup,
         )
 
     def restore(self, snapshot: bytes) -> None:

@@ -1,0 +1,135 @@
+"""The programs of earlier releases use a cluster whose feature level they do not know."""
+
+import json
+
+import pytest
+
+from quorumlog import Client
+from quorumlog.cli.main import run
+from quorumlog.protocol.releases import level_text
+from upgrade.make_losses import TOPICS, lost_ranges
+from upgrade.make_storage import send
+from upgrade.opening import running_node, values
+from upgrade.release import RELEASE_0_3, RELEASES, extract_data
+from upgrade.test_way_back import from_release_0_4_on, run_with
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def address(tmp_path):
+    """A node at the newest level, with lost offsets and loss guards, also in a deleted topic."""
+    extract_data("0.6", tmp_path / "data")
+    with running_node(tmp_path / "data/losses/stopped") as address, Client(address) as client:
+        client.raise_feature_level()
+        client.alter_cluster(keep_deleted_s=3600)
+        client.create_topic("deleted", config={"loss_guard": True})
+        send(client, "deleted", b"kept")
+        client.delete_topic("deleted")
+        yield address
+
+
+def command(commit, address, *arguments):
+    return run_with(commit, "-m", "quorumlog", *arguments, "--server", address)
+
+
+def succeed(commit, address, *arguments):
+    done = command(commit, address, *arguments)
+    assert done.returncode == 0, done.stderr
+
+
+def contents(client):
+    client.undelete_topic("deleted")
+    topics = {each.name: (each.config, values(client, each.name)) for each in client.list_topics()}
+    return topics, lost_ranges(client)
+
+
+@from_release_0_4_on
+def test_the_cluster_backup_of_a_release_has_what_it_does_not_know(address, tmp_path, earlier):
+    with Client(address) as client:
+        for value in (b"in the first backup", b"in the second"):
+            send(client, "guarded", value)
+            succeed(RELEASES[earlier], address, "cluster", "backup", tmp_path / "b", "--keep", "1d")
+        expected = contents(client)
+    assert run(["cluster", "restore", str(tmp_path / "b"), str(tmp_path / "restored")]) == 0
+    with running_node(tmp_path / "restored") as restored, Client(restored) as client:
+        assert contents(client) == expected
+        assert client.describe_topic("guarded").config.loss_guard
+
+
+@from_release_0_4_on
+def test_a_release_continues_its_backups_and_restores_an_earlier_topic(tmp_path, earlier):
+    commit, backups = RELEASES[earlier], tmp_path / "backups"
+    node = running_node(tmp_path / "node", initial_feature_level="0.4")
+    with node as address, Client(address) as client:
+        client.create_topic("t")
+        send(client, "t", b"before")
+        succeed(commit, address, "cluster", "backup", backups)
+        client.raise_feature_level()
+        send(client, "t", b"after")
+        succeed(commit, address, "topic", "restore", "t", backups, "--as", "old")
+        succeed(commit, address, "cluster", "backup", backups)
+        succeed(None, address, "topic", "restore", "t", backups, "--as", "new")
+        assert values(client, "old") == [b"before"]
+        assert values(client, "new") == [b"before", b"after"]
+
+
+COPY = "import sys, quorumlog; quorumlog.connect(sys.argv[1]).backup(sys.argv[2])"
+
+
+@pytest.mark.parametrize("earlier", [(0, 4), (0, 5)], ids=level_text)
+def test_a_release_writes_no_directory_that_would_lack_the_guards(address, tmp_path, earlier):
+    commit, backups, target = RELEASES[earlier], tmp_path / "backups", tmp_path / "target"
+    succeed(commit, address, "cluster", "backup", backups)
+    for program in (("-c", COPY, address), ("-m", "quorumlog", "cluster", "restore", backups)):
+        refused = run_with(commit, *program, target)
+        assert refused.returncode
+        assert "this release" in refused.stderr
+        assert not target.exists()
+
+
+def test_release_0_3_takes_backups_only_at_its_level(tmp_path):
+    """It cannot read the batches of level 0.4."""
+    backups = tmp_path / "backups"
+    node = running_node(tmp_path / "node", initial_feature_level="0.3")
+    with node as address, Client(address) as client:
+        client.create_topic("t")
+        send(client, "t", b"before")
+        succeed(RELEASE_0_3, address, "cluster", "backup", backups)
+        client.raise_feature_level()
+        refused = command(RELEASE_0_3, address, "cluster", "backup", backups)
+        assert refused.returncode
+        assert "knows the feature levels up to 0.3" in refused.stderr
+        succeed(None, address, "topic", "restore", "t", backups, "--as", "old")
+        assert values(client, "old") == [b"before"]
+
+
+READ = """
+import json, sys, quorumlog
+
+with quorumlog.Client(sys.argv[1]) as client:
+    for name in "cluster_status plan_balance list_groups whoami".split():
+        if hasattr(client, name):
+            getattr(client, name)()
+    client.alter_topic("guarded", config={"retention_bytes": 2**40})
+    try:
+        with client.producer("guarded", fencing_token=1) as producer:
+            producer.send(b"refused")
+    except quorumlog.QuorumlogError as error:
+        assert "loss" in str(error), error
+    found = {}
+    for topic in client.list_topics():
+        client.describe_topic(topic.name)
+        assert not client.checkpoints(topic.name)
+        with client.consumer(topic.name, start="earliest", follow=False) as consumer:
+            found[topic.name] = [record.value.decode() for record in consumer]
+print(json.dumps(found))
+"""
+
+
+@pytest.mark.parametrize("earlier", RELEASES, ids=level_text)
+def test_a_client_reads_all_topics_and_keeps_the_guard(address, earlier):
+    done = run_with(RELEASES[earlier], "-c", READ, address)
+    assert done.returncode == 0, done.stderr
+    expected = {topic: ["before", "after"] for topic in TOPICS} | {"trimmed": ["after"]}
+    assert json.loads(done.stdout.splitlines()[-1]) == expected
