@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import ConfigError
 from quorumlog.scalars import convert_fields
+from quorumlog.types import subclassable
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -21,6 +22,7 @@ DEFAULT_SEGMENT_BYTES: Final = 64 * _MIB
 MIN_SEGMENT_BYTES: Final = 1024
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class LogConfig:
     """How a log is stored.

@@ -6,8 +6,10 @@ from math import inf
 from quorumlog.errors import ConfigError
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.journal.config import JournalConfig
+from quorumlog.types import subclassable
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicationConfig:
     """The settings that all replicas of one node share."""

@@ -62,6 +62,8 @@ MOVED: Final = {
     "client.topic_log": "client.events.topic_log",
     "client.topic_snapshots": "client.events.topic_snapshots",
     "client.topic_store": "client.events.topic_store",
+    "log.batch": "log.format.batch",
+    "log.cleaning.housekeeping": "log.cleaning.maintenance",
     "log.key_ring": "log.segments.key_ring",
     "log.recovery": "log.opening.recovery",
     "node.backup": "backups",

@@ -8,6 +8,7 @@ from functools import cache, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
+from quorumlog._pickles import restore_fields
 from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 if TYPE_CHECKING:
@@ -203,12 +204,22 @@ def given_time_ms(record: tuple[Any, ...]) -> int | None:
 
 
 def subclassable(kind: _C) -> _C:
-    """Let the subclasses of a frozen dataclass with slots assign attributes of their own.
+    """Keep a public frozen dataclass with slots working for released programs.
 
-    Released programs do so. The standard methods mean to allow it, but raise TypeError: they name
-    the class that ``slots=True`` has replaced. That also breaks ``RecordData[Order](...)``.
+    It loads the pickles of earlier releases, and its subclasses can assign attributes of their own.
+    The standard methods mean to allow that, but raise TypeError: they name the class that
+    ``slots=True`` has replaced. That also breaks ``RecordData[Order](...)``.
     """
-    for name, method in ("__setattr__", _set_unless_field), ("__delattr__", _delete_unless_field):
+
+    def set_state(self: Any, state: Sequence[Any]) -> None:
+        restore_fields(self, kind.__name__, state)
+
+    methods = {
+        "__setattr__": _set_unless_field,
+        "__delattr__": _delete_unless_field,
+        "__setstate__": set_state,
+    }
+    for name, method in methods.items():
         setattr(kind, name, method)
     return kind
 

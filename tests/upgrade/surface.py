@@ -37,6 +37,8 @@ _PACKAGES = (
     ".testing",
     ".tracing",
 )
+_FURTHER_PACKAGES = ("quorumlog.backups", "quorumlog.discovery")
+"""They are public only as far as their guides describe them."""
 _PACKAGES_WITH_PROTOCOLS = ("protocol", "api", "log", "tables")
 _ALSO_RETURNED = {
     "quorumlog.log.cleaning.compaction": ("CompactionReport",),
@@ -76,6 +78,9 @@ def _module(name: str) -> ModuleType | None:
 def public_objects() -> dict[str, Any]:
     """The exported values, and the classes that their methods return."""
     _, objects = _python()
+    for package in _FURTHER_PACKAGES:
+        if module := _module(package):
+            objects |= {f"{package}.{name}": getattr(module, name) for name in module.__all__}
     return objects
 
 

@@ -50,6 +50,8 @@ class _EventType:
     """One registered type. Its codec is made when it is first used, because the annotations of a
     dataclass may name classes that are defined after it."""
 
+    _has_warned = False  # not in `__init__`, because pickles before release 0.6 do not have it
+
     def __init__(
         self, cls: type, name: str, version: int, codec: tuple[str, Codec[Any]], subject: str | None
     ) -> None:
@@ -59,7 +61,6 @@ class _EventType:
         self.subject = subject
         self._plain_codec = codec
         self._codec: ClassCodec | None = None
-        self._has_warned = False
 
     @property
     def codec(self) -> ClassCodec:
@@ -130,6 +131,11 @@ class EventTypes(KeepsFormerNames):
         self._upgrades: dict[tuple[str, int], Upgrade] = {}
         self._decoders: dict[tuple[bytes, bytes, bytes], Callable[[bytes], Any]] = {}
         """The results of ``_decoder``, by the headers with the type, the codec and the version."""
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # The pickles of releases 0.2 and 0.3 have only some of the attributes.
+        EventTypes.__init__(self, codec=state["_default_codec"], codecs=state["_codecs"])
+        vars(self).update(state)
 
     def event(
         self, name: str, *, version: int = 1, codec: str | None = None, subject: str | None = None

@@ -1,0 +1,221 @@
+"""Pickles a sample of each public class, with the code of a release.
+
+PYTHONPATH=../release/src:tests python -m upgrade.make_pickles >tests/upgrade/pickles-0.6.json
+
+The arguments of dataclasses, named tuples and errors follow from their annotations, so only other
+classes need an entry here. The file also has the attributes of each sample by name, with which
+``test_pickles.py`` compares what it loads.
+"""
+
+import asyncio
+import base64
+import dataclasses
+import inspect
+import json
+import pickle
+import sys
+import typing
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout, suppress
+from datetime import UTC, datetime
+from functools import cache
+from enum import Enum
+from importlib import import_module
+from tempfile import TemporaryDirectory
+from types import UnionType
+from uuid import UUID
+
+import quorumlog
+from upgrade.make_data import Ledger
+from upgrade.surface import public_objects
+
+RELEASE = tuple(map(int, quorumlog.__version__.split(".")[:2]))
+CLASSES = {kind.__name__: kind for kind in public_objects().values() if isinstance(kind, type)}
+
+
+def stored_record(**options):
+    with TemporaryDirectory() as directory, quorumlog.open(directory) as log:
+        log.append(b"value", key=b"key", headers={"name": b"header"}, **options)
+        (record,) = log.read()
+    return record
+
+
+def stored_event():
+    with TemporaryDirectory() as directory, quorumlog.open_event_store(directory) as store:
+        store.append("stream", CLASSES["NewEvent"]({"amount": 1}, "paid"))
+        (event,) = store.read_all()
+    return event
+
+
+def consumed_batch():
+    async def fetch(directory):
+        addresses = {"listen": "127.0.0.1:0", "gossip": "127.0.0.1:0"}
+        config = quorumlog.NodeConfig(data_dir=directory, **addresses)
+        async with quorumlog.Node(config) as node, quorumlog.AsyncClient(node.address) as client:
+            await client.create_topic("topic")
+            async with client.producer("topic") as producer:
+                await producer.send(b"value", key=b"key")
+            async with client.consumer("topic", start="earliest", follow=False) as consumer:
+                (batch,) = [each async for each in consumer.batches()]
+        return batch
+
+    with TemporaryDirectory() as directory:
+        return asyncio.run(fetch(directory))
+
+
+def group_with_a_command(kind):
+    group = kind(Ledger())
+    asyncio.run(group.propose(b"line"))
+    return group
+
+
+def types_with_an_event(kind):
+    types = kind()
+    types.add(dict, "paid")  # the codec of a class has local functions, which pickle refuses
+    return types
+
+
+def outbox(kind):
+    metadata = import_module("sqlalchemy").MetaData() if RELEASE == (0, 2) else None
+    return kind(metadata, "outgoing")
+
+
+MAKERS = {
+    "ClientMetrics": lambda kind: kind(),
+    "Codec": lambda kind: kind(str.encode, bytes.decode),
+    "ConsumedBatch": lambda _: consumed_batch(),
+    "Event": lambda _: stored_event(),
+    "EventTypes": types_with_an_event,
+    "GossipKeys": lambda kind: kind([bytes(32)]),
+    "InMemoryGroup": group_with_a_command,
+    "KeyRing": lambda kind: kind("key", {"key": bytes(32)}),
+    "Listing": lambda kind: kind([sample_of(CLASSES["Entry"])], 7),
+    "Outbox": outbox,
+    "Projection": lambda kind: kind("payments", version=2),
+    "Rule": lambda kind: kind("ann", "read", "topic:orders"),
+    "SubjectRule": lambda kind: kind("CN=ann", "ann"),
+    "UndecodableValue": lambda kind: kind(sample_of(CLASSES["ConsumedRecord"]), "ValueError"),
+}
+
+_PLAIN = {
+    bool: True,
+    UUID: UUID(int=1),
+    range: range(3),
+    datetime: datetime(2020, 1, 2, tzinfo=UTC),
+}
+
+
+def has_sample(kind):
+    if kind.__name__ in ("SubmittedRun", "SyncSubmittedRun"):
+        return False
+    is_value = dataclasses.is_dataclass(kind) or issubclass(kind, tuple | Enum | BaseException)
+    return is_value or kind.__name__ in MAKERS
+
+
+@cache
+def sample_of(kind):
+    if kind.__name__ in MAKERS:
+        return MAKERS[kind.__name__](kind)
+    if issubclass(kind, Enum):
+        return next(iter(kind))
+    if issubclass(kind, BaseException) and not inspect.isfunction(kind.__init__):
+        return kind("message")
+    annotated = kind if issubclass(kind, tuple) else kind.__init__
+    hints = typing.get_type_hints(annotated, CLASSES | vars(sys.modules[kind.__module__]))
+    parameters = inspect.signature(kind).parameters
+    required = [name for name, each in parameters.items() if each.default is each.empty]
+    arguments = {name: _argument(hints[name], name) for name in required}
+    for name in parameters:
+        if kind in typing.get_args(hints.get(name)):
+            continue  # a sample cannot contain itself
+        # An option keeps its default if the class refuses the value, or pickle does.
+        with suppress(Exception):
+            extended = arguments | {name: _argument(hints[name], name)}
+            pickle.dumps(kind(**extended))
+            arguments = extended
+    return kind(**arguments)
+
+
+def _argument(hint, name):
+    """A value that depends on ``name``, so that exchanged fields differ."""
+    hint = getattr(hint, "__supertype__", hint)
+    kind, inner = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if kind in _PLAIN:
+        return _PLAIN[kind]
+    if kind in (int, float):
+        return kind(zlib.crc32(name.encode()) % 100_000)
+    if kind is str:
+        return f"/{name}"  # a relative path would get the working directory
+    if kind in (bytes, object, typing.Any) or isinstance(kind, typing.TypeVar):
+        return name.encode()
+    if kind is typing.Literal:
+        return inner[0]
+    if kind in (UnionType, typing.Union):
+        return _argument(inner[0], name)
+    if kind in (dict, Mapping):
+        return {_argument(inner[0], name): _argument(inner[1], name)}
+    if kind in (tuple, list, frozenset, Sequence):
+        items = [_argument(each, name) for each in inner if each is not ...]
+        return tuple(items) if kind is Sequence else kind(items)
+    return sample_of(kind)
+
+
+def samples():
+    found = {
+        name: list(kind) if issubclass(kind, Enum) else sample_of(kind)
+        for name, kind in CLASSES.items()
+        if has_sample(kind)
+    }
+    found["a record that was read"] = stored_record()
+    if RELEASE >= (0, 2):
+        found["the codec JSON"] = quorumlog.JSON
+    if RELEASE >= (0, 3):
+        found["a record with an event time"] = stored_record(timestamp=1000)
+    return found
+
+
+def attributes_of(value):
+    """The names of the fields, or else of the public attributes."""
+    if dataclasses.is_dataclass(value):
+        return [field.name for field in dataclasses.fields(value)]
+    names = [*getattr(value, "_fields", ()), *getattr(value, "__dict__", ())]
+    if isinstance(value, BaseException):
+        names.append("args")
+    if type(value).__name__ == "Event":
+        names += ["record", "data"]
+    return [name for name in names if not name.startswith("_")]
+
+
+def described(value):
+    """A dict for an instance of a class of quorumlog, a list for a collection, or else a text."""
+    if type(value).__module__.startswith("quorumlog") and not isinstance(value, Enum):
+        return {name: described(getattr(value, name)) for name in attributes_of(value)}
+    if isinstance(value, Mapping | list | tuple | frozenset):
+        return [described(each) for each in items_of(value)]
+    if callable(value):
+        return "callable"
+    return str(value) if isinstance(value, Enum) else repr(value)
+
+
+def items_of(collection):
+    return list(collection.items() if isinstance(collection, Mapping) else collection)
+
+
+def entry_of(value):
+    try:
+        pickled = pickle.dumps(value, 4)
+        loaded = pickle.loads(pickled)
+    except Exception as error:
+        return {"failure": f"{type(error).__name__}: {error}"}
+    attributes = described(loaded)
+    if RELEASE == (0, 1) and isinstance(value, BaseException) and loaded.args != value.args:
+        del attributes["args"]  # it took the message for the name of the topic
+    return {"pickle": base64.b64encode(pickled).decode(), "value": attributes}
+
+
+if __name__ == "__main__":
+    with redirect_stdout(sys.stderr):  # where the node of release 0.1 logs
+        entries = {name: entry_of(value) for name, value in samples().items()}
+    lines = (f" {json.dumps(name)}: {json.dumps(entries[name])}" for name in sorted(entries))
+    print("{\n" + ",\n".join(lines) + "\n}")
