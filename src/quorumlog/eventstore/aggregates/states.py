@@ -353,9 +353,7 @@ class States(Generic[S]):
         )
         try:
             warn_of_argument(message)
-        except (
-            RuntimeWarning
-        ):  # the state is right, so a program that makes errors of warnings runs
+        except RuntimeWarning:  # warnings are errors, but the state is right
             warn_of_loss(message, may_raise=False)
         return None
 
