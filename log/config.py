@@ -2,14 +2,12 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from quorumlog import lazy
 from quorumlog.errors import ConfigError
 from quorumlog.scalars import convert_fields
 from quorumlog.types import subclassable
-
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
 
 FSYNC_ALWAYS: Final = "always"
 FSYNC_INTERVAL: Final = "interval"
@@ -61,7 +59,7 @@ class LogConfig:
     fsync: str = FSYNC_ALWAYS
     fsync_interval_s: float = 0.1
     max_open_segments: int = 1024
-    keys: "KeyRing | None" = None
+    keys: "lazy.KeyRing | None" = None
     is_segment_full: Callable[[int, int], bool] | None = None
 
     def __post_init__(self) -> None:

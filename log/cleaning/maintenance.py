@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog import lazy
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges
@@ -17,7 +18,7 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import Offset, subclassable
 
 if TYPE_CHECKING:
-    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
+    from quorumlog.log.cleaning.compaction import Compactor
     from quorumlog.log.cleaning.counting import BlockCache
 
 _FIRST_PAUSE_S: Final = 60.0
@@ -46,7 +47,7 @@ class MaintenanceReport:
     start_offset: Offset
     segments_removed: int
     is_rolled: bool
-    compaction: "CompactionReport | None"
+    compaction: "lazy.CompactionReport | None"
     errors: tuple[QuorumlogError, ...]
 
 
@@ -170,7 +171,7 @@ class MaintenanceTask:
 
     def _compact(
         self, compactor: "Compactor"
-    ) -> tuple["CompactionReport | None", QuorumlogError | None]:
+    ) -> tuple["lazy.CompactionReport | None", QuorumlogError | None]:
         """The report of the pass, if there was one, and the error of this pass or of the last
         one."""
         if self._pass_error is not None and self._clock.monotonic_s() < self._retry_at_s:

@@ -8,7 +8,6 @@ from functools import cache, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
 
-from quorumlog._pickles import restore_fields
 from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 if TYPE_CHECKING:
@@ -212,6 +211,8 @@ def subclassable(kind: _C) -> _C:
     """
 
     def set_state(self: Any, state: Sequence[Any]) -> None:
+        from quorumlog._pickles import restore_fields  # most programs load no pickles
+
         restore_fields(self, kind.__name__, state)
 
     methods = {

@@ -19,8 +19,8 @@ import zlib
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout, suppress
 from datetime import UTC, datetime
-from functools import cache
 from enum import Enum
+from functools import cache
 from importlib import import_module
 from tempfile import TemporaryDirectory
 from types import UnionType

@@ -24,6 +24,8 @@ _MOVED_IN_0_2 = {"quorumlog.NodeConfig": {"max_record_bytes", "log_level", "log_
 """No order fits the programs of both releases, so that of 0.2 stays."""
 _INTERNAL = {"Producer.reported"}
 """Only other parts of the client called it. Release 0.2 does not have it."""
+_RECORDED_BY_MISTAKE = {"Lock", "Lock.release"}
+"""The file lock of ``ports.py``, which no call returns. It was taken for ``coordination.Lock``."""
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +83,7 @@ def test_python_names_and_arguments_of_the_release_are_unchanged(release, presen
     renamed = {"quorumlog.Async": "", "quorumlog.": "", "MaintenanceReport": "HousekeepingReport"}
     for new, old in renamed.items():
         now = {name.replace(new, old): each for name, each in now.items()} | now
-    assert sorted(released.keys() - now.keys() - _INTERNAL) == []
+    assert sorted(released.keys() - now.keys() - _INTERNAL - _RECORDED_BY_MISTAKE) == []
     moved = _MOVED_IN_0_2 if release == "0.1" else {}
     found = [
         f"{name}: {argument} {problem}"

@@ -26,9 +26,10 @@ The *manifest* describes a backup. Its ``point_ms`` is the start of the last pas
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import quorumlog
+from quorumlog import lazy
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.subject_key_files import omitted_key_files
@@ -68,9 +69,6 @@ from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, subclassable
-
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
 
 _MAX_NAMED: Final = 10
 _MAX_ATTEMPTS: Final = 20
@@ -115,7 +113,10 @@ def is_node(disk: Disk, directory: str) -> bool:
 
 
 def back_up_node(
-    data_dir: PathArgument, target: PathArgument, *, keys: "KeyRing | PathArgument | None" = None
+    data_dir: PathArgument,
+    target: PathArgument,
+    *,
+    keys: "lazy.KeyRing | PathArgument | None" = None,
 ) -> NodeBackup:
     """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
 
@@ -150,7 +151,7 @@ def copy_node(
     source: str,
     target: str,
     clock: Clock,
-    keys: "KeyRing | None" = None,
+    keys: "lazy.KeyRing | None" = None,
     sleep: Callable[[float], None] = time.sleep,
 ) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk, clock and way to wait."""
@@ -321,7 +322,7 @@ def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
 
 
 def _names_in(
-    disk: Disk, backup: str, clock: Clock, keys: "KeyRing | None" = None
+    disk: Disk, backup: str, clock: Clock, keys: "lazy.KeyRing | None" = None
 ) -> dict[str, int]:
     """Return the Raft group of each partition in the backup, by name. The result is empty if the
     metadata is encrypted, and ``keys`` lacks its key.
@@ -374,7 +375,7 @@ class _Copies:
         target: str,
         previous: str,
         clock: Clock,
-        keys: "KeyRing | None",
+        keys: "lazy.KeyRing | None",
     ) -> None:
         """Copy from the worker's directory ``source`` to ``target``. ``previous`` may have an
         earlier backup, whose unchanged segments are then used again.

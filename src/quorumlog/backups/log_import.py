@@ -20,8 +20,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from os import PathLike
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from quorumlog import lazy
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
 from quorumlog.backups.uploads import find_uploads
@@ -55,9 +56,6 @@ from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.numbers import numbers_of, renumber
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId, subclassable
 
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
-
 _SCRATCH: Final = "copy"
 
 
@@ -90,7 +88,7 @@ def import_logs(
     data_dir: PathArgument,
     *,
     tables: PathArgument | Sequence[PathArgument] = (),
-    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records

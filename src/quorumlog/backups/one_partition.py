@@ -9,8 +9,9 @@ then those of the backup.
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from quorumlog import lazy
 from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_workers
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
@@ -34,9 +35,6 @@ from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP
 
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
-
 _LOCAL_PART: Final = "local"
 _WHOLE: Final = "whole"
 
@@ -46,7 +44,7 @@ def restore_partition(
     partition: str,
     target: PathArgument,
     *,
-    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
     object_storage: str | None = None,
     allow_missing: bool = False,
 ) -> CopiedLog:

@@ -23,8 +23,8 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import chain
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.backups.contents import (
     SCRATCH,
     copy_states,
@@ -67,9 +67,6 @@ from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real
 from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term, subclassable
 
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
-
 _log = get_logger(__name__)
 
 
@@ -107,7 +104,7 @@ def restore_node(
     backups: Sequence[PathArgument],
     data_dir: PathArgument,
     *,
-    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
     keep_all: bool = False,
     object_storage: str | None = None,

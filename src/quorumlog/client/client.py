@@ -16,6 +16,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
+from quorumlog import lazy
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
@@ -56,23 +57,10 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.admin.permissions import Permissions
-    from quorumlog.client.consuming.consumed import ConsumedBatch
-    from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
-    from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+    from quorumlog.client.consuming.consumer import ConsumerOptions
     from quorumlog.client.consuming.record_source import Wakeup
     from quorumlog.client.events.dead_letters import DeadLetterFinder
-    from quorumlog.client.events.topic_store import AsyncTopicEventStore
-    from quorumlog.client.groups.admin import Group, Kind
-    from quorumlog.client.groups.consumer import Callback, GroupConsumer
-    from quorumlog.client.groups.queue import Queue
-    from quorumlog.client.producing.deduplication import AppendedOnce
-    from quorumlog.client.producing.producer import Producer
     from quorumlog.coordination.ports import TablePort
-    from quorumlog.eventstore.event_types import EventTypes
-    from quorumlog.eventstore.subject_keys import SubjectKeys
-    from quorumlog.net.tls.settings import Tls
-    from quorumlog.permissions.answers import Decision, Identity
 
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
@@ -107,7 +95,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     def __init__(
         self,
         *servers: str,
-        tls: "Tls | None" = None,
+        tls: "lazy.Tls | None" = None,
         token: str | os.PathLike[str] | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -163,7 +151,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             renewer = Renewer(nodes, tls, secret, store)
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
-        self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}
+        self._consumers: dict[lazy.Consumer[Any] | lazy.MultiTopicConsumer[Any], None] = {}
         self._dead_letter_finders: dict[str, DeadLetterFinder] = {}
 
     def __await__(self) -> Generator[Any, None, "AsyncClient"]:
@@ -242,19 +230,19 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             self._connector.release()
 
     @part
-    def permissions(self) -> "Permissions":
+    def permissions(self) -> "lazy.Permissions":
         """The tokens and rules of the cluster."""
         from quorumlog.client.admin.permissions import Permissions
 
         return Permissions(self._nodes, self._request_timeout_s)
 
-    async def whoami(self) -> "Identity":
+    async def whoami(self) -> "lazy.Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         from quorumlog.client.admin.permissions import whoami
 
         return await whoami(self._nodes, self._request_timeout_s)
 
-    async def can_i(self, operation: str, resource: str) -> "Decision":
+    async def can_i(self, operation: str, resource: str) -> "lazy.Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``."""
         return (await self.permissions.decide([(operation, resource)]))[0]
@@ -274,7 +262,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str = "crc32c",
-    ) -> "Producer[V]":
+    ) -> "lazy.Producer[V]":
         """Return a producer for one topic.
 
         Args:
@@ -396,7 +384,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
     async def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> "AppendedOnce":
+    ) -> "lazy.AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
@@ -491,10 +479,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self,
         topic: str,
         *,
-        types: "EventTypes | None" = None,
-        subject_keys: "SubjectKeys | PathArgument | None" = None,
+        types: "lazy.EventTypes | None" = None,
+        subject_keys: "lazy.SubjectKeys | PathArgument | None" = None,
         fencing_token: int | None = None,
-    ) -> "AsyncTopicEventStore":
+    ) -> "lazy.AsyncTopicEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
 
@@ -551,7 +539,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "Consumer[V]": ...
+    ) -> "lazy.Consumer[V]": ...
 
     @overload
     def consumer(
@@ -567,7 +555,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "GroupConsumer[V]": ...
+    ) -> "lazy.GroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -590,7 +578,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "Consumer[V] | GroupConsumer[V]":
+    ) -> "lazy.Consumer[V] | lazy.GroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -686,9 +674,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start = "earliest",
         follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
+        on_assigned: "lazy.Callback | None" = None,
+        on_revoked: "lazy.Callback | None" = None,
+        on_lost: "lazy.Callback | None" = None,
         ttl_s: float = DEFAULT_TTL_S,
         instance: str | None = None,
         rejoin_s: float = DEFAULT_REJOIN_S,
@@ -696,7 +684,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> "GroupConsumer[V]":
+    ) -> "lazy.GroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Args:
@@ -760,7 +748,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "Queue[V]":
+    ) -> "lazy.Queue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         The consumer that has joined last decides ``max_attempts`` and ``ordered`` for the group.
@@ -785,13 +773,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
         return Queue(self._groups, topic, checked_name("group", group), options)
 
-    def group(self, name: str) -> "Group":
+    def group(self, name: str) -> "lazy.Group":
         """Return a consumer group or a queue, to describe, reset or delete it."""
         from quorumlog.client.groups.admin import Group
 
         return Group(self._groups, checks.text("group", name))
 
-    async def list_groups(self) -> "dict[str, Kind]":
+    async def list_groups(self) -> "dict[str, lazy.Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         from quorumlog.client.groups.admin import list_groups
 
@@ -815,7 +803,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "MultiTopicConsumer[V]":
+    ) -> "lazy.MultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
@@ -862,7 +850,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self._consumers[consumer] = None
         return consumer
 
-    async def _dead_letter_producer(self, topic: str) -> "Producer[bytes]":
+    async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
         try:  # first, because the caller may lack the permission to create topics
             await self._leader_calls.identify(topic, self._request_timeout_s)
         except UnknownTopic:
@@ -876,7 +864,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         start: Start | Mapping[int, Start],
         options: "ConsumerOptions[V]",
         wakeup: "Wakeup",
-    ) -> "Consumer[V]":
+    ) -> "lazy.Consumer[V]":
         from quorumlog.client.consuming.consumer import Consumer
 
         consumer = Consumer(
@@ -900,7 +888,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> "list[ConsumedBatch]":
+    ) -> "list[lazy.ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

@@ -1,9 +1,10 @@
 """``ClientMetrics``: what clients have done, for the registry of ``prometheus_client``."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
+from quorumlog import lazy
 from quorumlog.errors import InvalidArgument
 from quorumlog.runtime.metrics import (
     Catalog,
@@ -17,9 +18,6 @@ from quorumlog.runtime.metrics import (
     Samples,
 )
 from quorumlog.scalars import argument
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
 
 DEFAULT_MAX_NAMES: Final = 200
 
@@ -110,12 +108,12 @@ class ClientMetrics:
             raise InvalidArgument(f"max_names must be a whole number from 0, not {max_names!r:.80}")
         self._recorder = Recorder(max_names)
 
-    def collect(self) -> "Iterator[Metric]":
+    def collect(self) -> "Iterator[lazy.Metric]":
         """Return the present values. A registry calls this at each scrape."""
         samples = self._recorder.samples()
         return (_metric_of(family, samples.get(family, {})) for family in CATALOG)
 
-    def describe(self) -> "Iterator[Metric]":
+    def describe(self) -> "Iterator[lazy.Metric]":
         """Return the metrics without values. A registry uses them to refuse duplicates."""
         return (_metric_of(family, {}) for family in CATALOG)
 
@@ -191,7 +189,7 @@ class Recorder:
         return samples
 
 
-def _metric_of(family: Family, series: dict[Labels, float | Histogram]) -> "Metric":
+def _metric_of(family: Family, series: dict[Labels, float | Histogram]) -> "lazy.Metric":
     # Here, because only a program that has the library calls a collector.
     from prometheus_client import Metric
 

@@ -34,6 +34,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from quorumlog import lazy
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
@@ -85,10 +86,8 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.embedded.aio_record_reader import AsyncRecordReader
-    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
-    from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.log.key_index.reading import EncodedRecord
 
 T = TypeVar("T")
@@ -146,7 +145,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         max_waiting_bytes: int,
         threads: Iterable[ThreadExecutor] = (),
         *,
-        coder: "Coder | None" = None,
+        coder: "lazy.Coder | None" = None,
     ) -> None:
         """Use :func:`quorumlog.open_async`. ``close`` also closes ``threads``."""
         self._loop = asyncio.get_running_loop()
@@ -394,7 +393,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._check_open()
         return await self._executors.maintenance.run(self._log.housekeep)
 
-    async def backup(self, target: PathArgument) -> "CopiedLog":
+    async def backup(self, target: PathArgument) -> "lazy.CopiedLog":
         """See :meth:`quorumlog.EmbeddedLog.backup`. Deletion and compaction continue in the
         meantime."""
         self._check_open()

@@ -11,8 +11,9 @@ import os
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import fields
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, Unpack
+from typing import Final, Generic, Unpack
 
+from quorumlog import lazy
 from quorumlog.embedded.aio import AsyncLog, Executors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
@@ -24,10 +25,6 @@ from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog.scalars import argument
 from quorumlog.types import V
 
-if TYPE_CHECKING:
-    from quorumlog.codec import Codec
-    from quorumlog.embedded.coder import Coder
-
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
 _WAITING_BYTES_LIMITS: Final = 4096, 16 * 1024**3
 
@@ -36,7 +33,7 @@ def open_async(
     path: PathArgument | None,
     *,
     max_waiting_bytes: int = DEFAULT_MAX_WAITING_BYTES,
-    codec: "Codec[V] | None" = None,
+    codec: "lazy.Codec[V] | None" = None,
     **settings: Unpack[Settings],
 ) -> "Opening[V]":
     """Open the log in directory ``path``. Settings and errors are those of :func:`quorumlog.open`.
@@ -67,7 +64,7 @@ class Opening(Generic[V]):
         self,
         opener: Callable[[], EmbeddedLog],
         max_waiting_bytes: int,
-        coder: "Coder | None" = None,
+        coder: "lazy.Coder | None" = None,
     ) -> None:
         self._opener = opener
         self._coder = coder

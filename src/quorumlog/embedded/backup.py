@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files, key_ring
 from quorumlog.errors import KeyMissing, QuorumlogError
@@ -30,12 +30,9 @@ from quorumlog.log.ownership import node_of, node_through_links
 from quorumlog.log.segments.paths import KEY_INDEX_NAME
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path, real_path
 
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
-
 
 def backup(
-    source: PathArgument, target: PathArgument, *, keys: "KeyRing | PathArgument | None" = None
+    source: PathArgument, target: PathArgument, *, keys: "lazy.KeyRing | PathArgument | None" = None
 ) -> CopiedLog:
     """Copy the log in directory ``source`` to ``target``. Any process may use the log in the
     meantime.
@@ -82,7 +79,7 @@ def restore(
     backup: PathArgument,
     target: PathArgument,
     *,
-    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
 ) -> CopiedLog:
     """Copy the log in directory ``backup`` to the new directory ``target``, and check it.

@@ -9,8 +9,9 @@ import os
 from collections.abc import Iterator
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic
 
+from quorumlog import lazy
 from quorumlog.embedded.background import Stop
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import coder_of, key_ring
@@ -27,18 +28,13 @@ from quorumlog.scalars import argument, time_in_ms
 from quorumlog.signal_handlers import close_safely
 from quorumlog.types import Offset, Record, Start, V
 
-if TYPE_CHECKING:
-    from quorumlog.codec import Codec
-    from quorumlog.embedded.coder import Coder
-    from quorumlog.log.segments.key_ring import KeyRing
-
 
 def follow(
     path: PathArgument,
     *,
     poll_s: float = 0.05,
-    keys: "KeyRing | PathArgument | None" = None,
-    codec: "Codec[V] | None" = None,
+    keys: "lazy.KeyRing | PathArgument | None" = None,
+    codec: "lazy.Codec[V] | None" = None,
 ) -> "LogFollower[V]":
     """Read the log in directory ``path``, whether a process is writing it or not.
 
@@ -63,7 +59,7 @@ def follow(
     return LogFollower(log, poll_s, Stop(), coder=coder)
 
 
-def _reloading_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
+def _reloading_ring(keys: "lazy.KeyRing | PathArgument | None") -> "lazy.KeyRing | None":
     """The key ring. If ``keys`` is a path, the ring loads the file again when a key is unknown.
     Errors are those of ``key_ring``."""
     if not isinstance(keys, str | os.PathLike):
@@ -89,7 +85,7 @@ class LogFollower(Generic[V]):
     """
 
     def __init__(
-        self, log: FollowedLog, poll_s: float, stop: Stop, *, coder: "Coder | None" = None
+        self, log: FollowedLog, poll_s: float, stop: Stop, *, coder: "lazy.Coder | None" = None
     ) -> None:
         """Use :func:`quorumlog.follow`. ``stop`` ends reads that wait; ``close`` sets it."""
         self._files = log

@@ -15,6 +15,7 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from quorumlog import lazy
 from quorumlog.embedded.background import (
     MaintenanceThread,
     ScrubThread,
@@ -75,14 +76,10 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedLog
     from quorumlog.embedded.record_reader import Chunks, RecordReader
-    from quorumlog.log.backup.log_copy import CopiedLog
-    from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
-    from quorumlog.log.inspection.damage import Finding
+    from quorumlog.log.cleaning.maintenance import MaintenanceTask
     from quorumlog.log.key_index.reading import EncodedRecord
-    from quorumlog.log.key_index.store import KeyStore
 
 T = TypeVar("T")
 
@@ -123,9 +120,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         clock: Clock,
         options: Options | None = None,
         process_id: Callable[[], int] = lambda: 0,
-        open_key_store: "Callable[[], KeyStore] | None" = None,
+        open_key_store: "Callable[[], lazy.KeyStore] | None" = None,
         *,
-        coder: "Coder | None" = None,
+        coder: "lazy.Coder | None" = None,
     ) -> None:
         """Use :func:`quorumlog.open`.
 
@@ -155,7 +152,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """Separate from the maintenance mutex, which a compaction may hold for hours."""
         self._scrubbing: ScrubThread | None = None
         self._keyed: KeyedLog | None = None
-        self.last_housekeeping: MaintenanceReport | None = None
+        self.last_housekeeping: lazy.MaintenanceReport | None = None
         """The report of the last run of retention and compaction. Check its ``errors``."""
         self._on_fenced: Callable[[], None] = _nothing
         """Called, on any thread, when a call finds that the log is fenced."""
@@ -182,7 +179,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         config: LogConfig,
         clock: Clock,
         options: Options,
-        open_key_store: "Callable[[], KeyStore] | None",
+        open_key_store: "Callable[[], lazy.KeyStore] | None",
     ) -> None:
         """Create what works on the open log: the group commit, the key index and maintenance."""
         self._commits = GroupCommit(self._log, clock, self._written)
@@ -261,7 +258,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         return None if self._maintenance_thread is None else self._maintenance_thread.failure
 
     @property
-    def scrub_findings(self) -> "tuple[Finding, ...]":
+    def scrub_findings(self) -> "tuple[lazy.Finding, ...]":
         """The newest 1000 findings of the scrubber (``scrub_bytes_s``), oldest first.
 
         Each finding is also logged once, as ``rot_found``. The findings remain available after
@@ -565,7 +562,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         with self._deletion_mutex:
             return self._waking(lambda: self._delete_before(begin))
 
-    def backup(self, target: PathArgument) -> "CopiedLog":
+    def backup(self, target: PathArgument) -> "lazy.CopiedLog":
         """Copy this log to the directory ``target``, see :func:`quorumlog.backup`.
 
         Other threads can append, read and delete in the meantime.
@@ -577,7 +574,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             raise InvalidArgument("a log in memory cannot be backed up: open it in a directory")
         return backup(self._directory, target)
 
-    def housekeep(self) -> "MaintenanceReport":
+    def housekeep(self) -> "lazy.MaintenanceReport":
         """Apply ``retention`` and ``compaction`` now, and return when they are done.
 
         Raises:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypedDict
 
+from quorumlog import lazy
 from quorumlog.embedded.directory import IN_MEMORY
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
@@ -23,11 +24,7 @@ from quorumlog.runtime.system import (
 from quorumlog.types import V
 
 if TYPE_CHECKING:
-    from quorumlog.codec import Codec
-    from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_index.store import KeyStore
-    from quorumlog.log.segments.key_ring import KeyRing
-    from quorumlog.protocol.retention import Retention
 
 
 class Settings(TypedDict, total=False):
@@ -37,11 +34,11 @@ class Settings(TypedDict, total=False):
     segment_bytes: int
     compression: str | None
     compression_level: int
-    retention: "Retention | None"
-    compaction: "Compaction | None"
+    retention: "lazy.Retention | None"
+    compaction: "lazy.Compaction | None"
     housekeeping_interval_s: float
     scrub_bytes_s: int | None
-    keys: "KeyRing | PathArgument | None"
+    keys: "lazy.KeyRing | PathArgument | None"
     key_index: bool
     retention_ms: int | None
     retention_bytes: int | None
@@ -55,16 +52,16 @@ def open(
     segment_bytes: int = DEFAULT_SEGMENT_BYTES,
     compression: str | None = None,
     compression_level: int = DEFAULT_LEVEL,
-    retention: "Retention | None" = None,
-    compaction: "Compaction | None" = None,
+    retention: "lazy.Retention | None" = None,
+    compaction: "lazy.Compaction | None" = None,
     housekeeping_interval_s: float = 30.0,
     scrub_bytes_s: int | None = None,
-    keys: "KeyRing | PathArgument | None" = None,
+    keys: "lazy.KeyRing | PathArgument | None" = None,
     key_index: bool = False,
     retention_ms: int | None = None,
     retention_bytes: int | None = None,
     retention_records: int | None = None,
-    codec: "Codec[V] | None" = None,
+    codec: "lazy.Codec[V] | None" = None,
 ) -> EmbeddedLog[V]:
     """Open the log in directory ``path`` for reading and writing. Create it if it does not exist.
 

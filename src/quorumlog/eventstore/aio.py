@@ -25,6 +25,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
+from quorumlog import lazy
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
@@ -70,9 +71,7 @@ from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
 if TYPE_CHECKING:
-    from quorumlog.eventstore.aggregates.api import AsyncAggregates
     from quorumlog.eventstore.backward import Window
-    from quorumlog.eventstore.subscription import AsyncSubscription
 
 S = TypeVar("S")
 
@@ -199,7 +198,7 @@ class AsyncEventStore:
         version: int | None = None,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
-    ) -> "AsyncAggregates[S]":
+    ) -> "lazy.AsyncAggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Args:
@@ -278,7 +277,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
-    ) -> "AsyncSubscription":
+    ) -> "lazy.AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         There is no gap and no duplicate. To continue in another process, store the ``position`` of

@@ -31,6 +31,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
+from quorumlog import lazy
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
@@ -76,9 +77,7 @@ from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
 if TYPE_CHECKING:
-    from quorumlog.eventstore.aggregates.api import Aggregates
     from quorumlog.eventstore.backward import Window
-    from quorumlog.eventstore.subscription import Subscription
 
 S = TypeVar("S")
 
@@ -187,7 +186,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
-    ) -> "Subscription":
+    ) -> "lazy.Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         There is no gap and no duplicate. To continue in another process, store the ``position`` of
@@ -352,7 +351,7 @@ class EventStore:
         version: int | None = None,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
-    ) -> "Aggregates[S]":
+    ) -> "lazy.Aggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Args:

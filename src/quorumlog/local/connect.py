@@ -13,6 +13,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from quorumlog import lazy
 from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
@@ -21,12 +22,7 @@ from quorumlog.protocol.shared_directory import SETTINGS_NAME
 from quorumlog.runtime.system import PathArgument, require_posix
 
 if TYPE_CHECKING:
-    from quorumlog.client.blocking.client import Client
-    from quorumlog.client.client import AsyncClient
     from quorumlog.client.local_transport import LocalConnector
-    from quorumlog.client.metrics import ClientMetrics
-    from quorumlog.client.transport import Connector
-    from quorumlog.net.tls.settings import Tls
 
 
 def connect(
@@ -34,12 +30,12 @@ def connect(
     *,
     mode: Mode | None = None,
     exclusive: bool | None = None,
-    tls: "Tls | None" = None,
+    tls: "lazy.Tls | None" = None,
     token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
-    metrics: "ClientMetrics | None" = None,
-) -> "Client":
+    metrics: "lazy.ClientMetrics | None" = None,
+) -> "lazy.Client":
     """Return a client of the data at ``address``. Use it in a ``with`` statement.
 
     Nothing is opened before its first call, so it can be created before a fork.
@@ -73,12 +69,12 @@ def connect_async(
     *,
     mode: Mode | None = None,
     exclusive: bool | None = None,
-    tls: "Tls | None" = None,
+    tls: "lazy.Tls | None" = None,
     token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
-    metrics: "ClientMetrics | None" = None,
-) -> "AsyncClient":
+    metrics: "lazy.ClientMetrics | None" = None,
+) -> "lazy.AsyncClient":
     """Like :func:`connect`, for asyncio. Use the client in ``async with``, or await it."""
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     from quorumlog.client.client import AsyncClient
@@ -88,8 +84,8 @@ def connect_async(
 
 
 def client_arguments(
-    place: "list[str] | Connector",
-    tls: "Tls | None",
+    place: "list[str] | lazy.Connector",
+    tls: "lazy.Tls | None",
     token: PathArgument | None,
     request_timeout_s: float,
     connect_timeout_s: float,
@@ -117,7 +113,7 @@ def one_address(*addresses: PathArgument | None) -> Address:
     return servers
 
 
-def place_at(address: Address) -> "list[str] | Connector":
+def place_at(address: Address) -> "list[str] | lazy.Connector":
     """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
         from quorumlog.local.in_process.memory import memory_connector
@@ -156,7 +152,10 @@ def _with_backup(connector: "LocalConnector", *sources: str) -> "LocalConnector"
 
 
 async def _back_up(
-    sources: Sequence[str], client: "AsyncClient", path: PathArgument, keys: PathArgument | None
+    sources: Sequence[str],
+    client: "lazy.AsyncClient",
+    path: PathArgument,
+    keys: PathArgument | None,
 ) -> None:
     # Here, because the client of a shared directory needs the storage engine only for this.
     from quorumlog.backups.cluster.to_directory import back_up_to_directory

@@ -16,10 +16,11 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import cache, cached_property
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, overload
 
 import msgpack
 
+from quorumlog import lazy
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
@@ -34,14 +35,14 @@ from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
 
 if TYPE_CHECKING:
-    import sqlalchemy as sql
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
-    from sqlalchemy.orm import Session, scoped_session
-
     from quorumlog.outbox.with_sqlalchemy import SqlAlchemyStatements
 
-    AsyncDatabase = AsyncConnection | AsyncSession | async_scoped_session[Any]
-    Database = sql.Connection | Session | scoped_session[Any] | Connection | Cursor
+AsyncDatabase: TypeAlias = (
+    "lazy.AsyncConnection | lazy.AsyncSession | lazy.async_scoped_session[Any]"
+)
+Database: TypeAlias = (
+    "lazy.SqlConnection | lazy.Session | lazy.scoped_session[Any] | Connection | Cursor"
+)
 
 T = TypeVar("T")
 
@@ -85,7 +86,7 @@ class Outbox(KeepsFormerNames):
 
     def __init__(
         self,
-        metadata: "sql.MetaData | None" = None,
+        metadata: "lazy.MetaData | None" = None,
         name: str = DEFAULT_NAME,
         *,
         schema: str | None = None,
@@ -99,22 +100,22 @@ class Outbox(KeepsFormerNames):
             self._schema = self.table.schema
 
     @cached_property
-    def table(self) -> "sql.Table":
+    def table(self) -> "lazy.SqlTable":
         """The records that are not in the log yet, as a table of SQLAlchemy."""
         return self._tables[0]
 
     @cached_property
-    def _identity(self) -> "sql.Table":
+    def _identity(self) -> "lazy.SqlTable":
         return self._tables[1]
 
     @cached_property
-    def _tables(self) -> "tuple[sql.Table, sql.Table]":
-        tables: tuple[sql.Table, sql.Table] = _with_sqlalchemy().define(
+    def _tables(self) -> "tuple[lazy.SqlTable, lazy.SqlTable]":
+        tables: tuple[lazy.SqlTable, lazy.SqlTable] = _with_sqlalchemy().define(
             None, self._name, self._schema
         )
         return tables
 
-    def create_tables(self, database: "Database") -> None:
+    def create_tables(self, database: Database) -> None:
         """Create both tables, unless they exist. The caller commits.
 
         Raises:
@@ -126,7 +127,7 @@ class Outbox(KeepsFormerNames):
     @overload
     def add(
         self,
-        database: "Database",
+        database: Database,
         topic: str,
         value: bytes | None,
         *,
@@ -138,7 +139,7 @@ class Outbox(KeepsFormerNames):
     @overload
     def add(
         self,
-        database: "Database",
+        database: Database,
         topic: str,
         value: T | None,
         *,
@@ -150,7 +151,7 @@ class Outbox(KeepsFormerNames):
 
     def add(
         self,
-        database: "Database",
+        database: Database,
         topic: str,
         value: Any,
         *,
@@ -176,7 +177,7 @@ class Outbox(KeepsFormerNames):
     @overload
     async def add_async(
         self,
-        database: "AsyncDatabase",
+        database: AsyncDatabase,
         topic: str,
         value: bytes | None,
         *,
@@ -188,7 +189,7 @@ class Outbox(KeepsFormerNames):
     @overload
     async def add_async(
         self,
-        database: "AsyncDatabase",
+        database: AsyncDatabase,
         topic: str,
         value: T | None,
         *,
@@ -200,7 +201,7 @@ class Outbox(KeepsFormerNames):
 
     async def add_async(
         self,
-        database: "AsyncDatabase",
+        database: AsyncDatabase,
         topic: str,
         value: Any,
         *,
@@ -222,16 +223,16 @@ class Outbox(KeepsFormerNames):
                 await database.flush()  # type: ignore[union-attr]  # only sessions have both
             await database.execute(self.table.insert(), row)
 
-    def failed(self, database: "Database", limit: int = 1000) -> list[FailedRow]:
+    def failed(self, database: Database, limit: int = 1000) -> list[FailedRow]:
         """Return the oldest rows that the relay could not append."""
         rows = self._statements(database).failed(argument(limit))
         return [FailedRow(id, topic, error, bool(refused)) for id, topic, error, refused in rows]
 
-    def retry(self, database: "Database", ids: Iterable[int] | None = None) -> None:
+    def retry(self, database: Database, ids: Iterable[int] | None = None) -> None:
         """Let the relay try these refused rows again, or all of them. The caller commits."""
         self._statements(database).retry(None if ids is None else [*map(argument, ids)])
 
-    def discard(self, database: "Database", ids: Iterable[int]) -> None:
+    def discard(self, database: Database, ids: Iterable[int]) -> None:
         """Delete these rows, as far as they have failed. The caller commits."""
         self._statements(database).discard([*map(argument, ids)])
 

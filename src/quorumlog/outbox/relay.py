@@ -10,11 +10,12 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 import sqlalchemy as sql
 from sqlalchemy.exc import SQLAlchemyError
 
+from quorumlog import lazy
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
 from quorumlog.coordination.locking import DEFAULT_TTL_S
@@ -36,9 +37,6 @@ from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
-
-if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _log = get_logger(__name__)
 
@@ -70,7 +68,7 @@ class AsyncRelay:
     def __init__(
         self,
         outbox: Outbox,
-        engine: "sql.Engine | AsyncEngine | DjangoConnection",
+        engine: "sql.Engine | lazy.AsyncEngine | DjangoConnection",
         client: AsyncClient,
         *,
         poll_s: float = DEFAULT_POLL_S,
@@ -91,7 +89,7 @@ class AsyncRelay:
                 f"database_timeout_s must be greater than 0 and at most {_MAX_DATABASE_TIMEOUT_S}, "
                 f"not {database_timeout_s}"
             )
-        self._engine: sql.Engine | AsyncEngine = engine_of(engine)
+        self._engine: sql.Engine | lazy.AsyncEngine = engine_of(engine)
         if not isinstance(getattr(engine, "sync_engine", self._engine), sql.Engine):
             raise InvalidArgument(
                 "engine must be an Engine, an AsyncEngine or a Django connection, not "

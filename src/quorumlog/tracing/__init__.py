@@ -6,18 +6,15 @@ last two import OpenTelemetry.
 """
 
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.tracing import hooks
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import TracerProvider
 
 __all__ = ["disable", "enable", "process"]
 
 
-def enable(provider: "TracerProvider | None" = None) -> None:
+def enable(provider: "lazy.TracerProvider | None" = None) -> None:
     """Create spans in this process, and pass their contexts on in the headers of records.
 
     Producers and transactions that exist already are not traced.

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 from weakref import WeakSet
 
+from quorumlog import lazy
 from quorumlog.client.admin.cluster import Config
 from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.client import AsyncClient
@@ -56,22 +57,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.admin.models import BalanceInfo, ClusterInfo, ClusterSettings, StopInfo
-    from quorumlog.client.admin.permissions import SyncPermissions
-    from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
-    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
-    from quorumlog.client.blocking.producer import SyncProducer
-    from quorumlog.client.blocking.queue import SyncQueue
     from quorumlog.client.blocking.topic_log import TopicLog, TopicSnapshots
-    from quorumlog.client.blocking.topic_store import TopicEventStore
-    from quorumlog.client.consuming.consumed import ConsumedBatch
-    from quorumlog.client.groups.admin import Kind, SyncGroup
-    from quorumlog.client.groups.consumer import Callback
-    from quorumlog.client.producing.deduplication import AppendedOnce
-    from quorumlog.eventstore.event_types import EventTypes
-    from quorumlog.eventstore.subject_keys import SubjectKeys
-    from quorumlog.net.tls.settings import Tls
-    from quorumlog.permissions.answers import Decision, Identity
 
 
 class Client(Coordinator):
@@ -83,7 +69,7 @@ class Client(Coordinator):
     def __init__(
         self,
         *servers: str,
-        tls: "Tls | None" = None,
+        tls: "lazy.Tls | None" = None,
         token: PathArgument | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -135,7 +121,7 @@ class Client(Coordinator):
         self._background.take_over(background, client)
 
     @part
-    def permissions(self) -> "SyncPermissions":
+    def permissions(self) -> "lazy.SyncPermissions":
         """The tokens and rules of the cluster."""
         from quorumlog.client.admin.permissions import SyncPermissions
 
@@ -193,10 +179,10 @@ class Client(Coordinator):
         self,
         topic: str,
         *,
-        types: "EventTypes | None" = None,
-        subject_keys: "SubjectKeys | PathArgument | None" = None,
+        types: "lazy.EventTypes | None" = None,
+        subject_keys: "lazy.SubjectKeys | PathArgument | None" = None,
         fencing_token: int | None = None,
-    ) -> "TopicEventStore":
+    ) -> "lazy.TopicEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
 
@@ -507,7 +493,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.list_topics(usage=usage, deleted=deleted))
 
-    def cluster_status(self) -> "ClusterInfo":
+    def cluster_status(self) -> "lazy.ClusterInfo":
         """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
@@ -515,7 +501,7 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.cluster_status())
 
-    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "StopInfo":
+    def can_stop(self, node: str, *, allow_unavailable: bool = False) -> "lazy.StopInfo":
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.
 
         That is the case when each of its partitions, and the cluster's metadata, has a majority of
@@ -534,7 +520,7 @@ class Client(Coordinator):
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
         )
 
-    def plan_balance(self) -> "BalanceInfo":
+    def plan_balance(self) -> "lazy.BalanceInfo":
         """Return the moves that would spread replicas and leaders evenly. This changes nothing.
 
         The cluster makes them by itself while its setting ``balance`` is on.
@@ -600,7 +586,7 @@ class Client(Coordinator):
         balance: bool | None = None,
         keep_deleted_s: int | None = None,
         expire_groups_after_s: int | None = None,
-    ) -> "ClusterSettings":
+    ) -> "lazy.ClusterSettings":
         """Change the settings of the cluster that are given. Returns all settings.
 
         Args:
@@ -717,11 +703,11 @@ class Client(Coordinator):
         """
         self._background.run(self._client.backup(path, keys=keys))
 
-    def whoami(self) -> "Identity":
+    def whoami(self) -> "lazy.Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         return self._background.run(self._client.whoami())
 
-    def can_i(self, operation: str, resource: str) -> "Decision":
+    def can_i(self, operation: str, resource: str) -> "lazy.Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``.
         """
@@ -740,7 +726,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         partitioner: str = "crc32c",
-    ) -> "SyncProducer[V]":
+    ) -> "lazy.SyncProducer[V]":
         """Return a producer for one topic.
 
         Args:
@@ -792,7 +778,7 @@ class Client(Coordinator):
 
     def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> "AppendedOnce":
+    ) -> "lazy.AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
@@ -897,7 +883,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "SyncConsumer[V]": ...
+    ) -> "lazy.SyncConsumer[V]": ...
 
     @overload
     def consumer(
@@ -913,7 +899,7 @@ class Client(Coordinator):
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "SyncGroupConsumer[V]": ...
+    ) -> "lazy.SyncGroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -936,7 +922,7 @@ class Client(Coordinator):
         codec: Codec[V] | None = None,
         group: str | None = None,
         auto_commit_s: float | Literal["default"] | None = "default",
-    ) -> "SyncConsumer[V] | SyncGroupConsumer[V]":
+    ) -> "lazy.SyncConsumer[V] | lazy.SyncGroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -1006,9 +992,9 @@ class Client(Coordinator):
         start: Start = "earliest",
         follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
+        on_assigned: "lazy.Callback | None" = None,
+        on_revoked: "lazy.Callback | None" = None,
+        on_lost: "lazy.Callback | None" = None,
         ttl_s: float = DEFAULT_TTL_S,
         instance: str | None = None,
         rejoin_s: float = DEFAULT_REJOIN_S,
@@ -1016,7 +1002,7 @@ class Client(Coordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> "SyncGroupConsumer[V]":
+    ) -> "lazy.SyncGroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Args:
@@ -1070,7 +1056,7 @@ class Client(Coordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> "SyncQueue[V]":
+    ) -> "lazy.SyncQueue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
         The consumer that has joined last decides ``max_attempts`` and ``ordered`` for the group.
@@ -1107,7 +1093,7 @@ class Client(Coordinator):
         )
         return self._background.register(SyncQueue(made, self._background), again)
 
-    def group(self, name: str) -> "SyncGroup":
+    def group(self, name: str) -> "lazy.SyncGroup":
         """Return a consumer group or a queue, to describe, reset or delete it."""
         check_running("this client")
         made = self._client.group(name)
@@ -1116,7 +1102,7 @@ class Client(Coordinator):
         again = partial(self.group, name)
         return self._background.register(SyncGroup(made, self._background), again)
 
-    def list_groups(self) -> "dict[str, Kind]":
+    def list_groups(self) -> "dict[str, lazy.Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         return self._background.run(self._client.list_groups())
 
@@ -1138,7 +1124,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "SyncMultiTopicConsumer[V]":
+    ) -> "lazy.SyncMultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
@@ -1178,7 +1164,7 @@ class Client(Coordinator):
         max_bytes: int = DEFAULT_FETCH_BYTES,
         max_wait_s: float = 0.0,
         topic_id: str | None = None,
-    ) -> "list[ConsumedBatch]":
+    ) -> "list[lazy.ConsumedBatch]":
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Generic, Self
 
+from quorumlog import lazy
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
@@ -35,9 +36,6 @@ from quorumlog.handlers.defaults import (
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.checks import number_of_seconds
 from quorumlog.types import Start, V
-
-if TYPE_CHECKING:
-    import pyarrow
 
 
 class Batches(Generic[V]):
@@ -158,7 +156,7 @@ class SyncRecordSource(Generic[V]):
         """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
         self._close(self._source._ending(threading.get_ident()))
 
-    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "pyarrow.RecordBatchReader":
+    def to_arrow(self, *, json: bool = False, schema: Any = None) -> "lazy.RecordBatchReader":
         """Return the records as an Arrow stream, which Polars, DuckDB and pandas read.
 
         The read needs an end: ``follow=False``, or ``end``. The columns are ``partition``,

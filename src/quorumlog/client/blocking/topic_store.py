@@ -6,8 +6,8 @@ mark are generated from ``AsyncTopicEventStore`` (``client/events/topic_store.py
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.client.blocking.topic_log import TopicLog
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
@@ -17,10 +17,6 @@ from quorumlog.eventstore.ports import SnapshotStore
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.types import Start
-
-if TYPE_CHECKING:
-    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
-    from quorumlog.client.blocking.queue import SyncQueue
 
 
 class TopicEventStore(EventStore):
@@ -45,8 +41,8 @@ class TopicEventStore(EventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: SnapshotStore,
-        queue: "Callable[..., SyncQueue[Event]]",
-        group_consumer: "Callable[..., SyncGroupConsumer[Event]]",
+        queue: "Callable[..., lazy.SyncQueue[Event]]",
+        group_consumer: "Callable[..., lazy.SyncGroupConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -62,7 +58,7 @@ class TopicEventStore(EventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "SyncQueue[Event]":
+    ) -> "lazy.SyncQueue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
@@ -84,7 +80,7 @@ class TopicEventStore(EventStore):
         start: Start = "earliest",
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "SyncGroupConsumer[Event]":
+    ) -> "lazy.SyncGroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         One member at a time gets all events in their order. The arguments are those of

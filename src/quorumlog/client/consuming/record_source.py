@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 
+from quorumlog import lazy
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.budget import Budget
 from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -36,9 +37,6 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import V
 
 if TYPE_CHECKING:
-    import pyarrow
-
-    from quorumlog.client.consuming.reader import ReaderServices
     from quorumlog.handlers.offsets import OffsetWindow
 
 _TAKE_BYTES: Final = 2 * 1024 * 1024
@@ -52,7 +50,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     """
 
     _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
-    _services: "ReaderServices"
+    _services: "lazy.ReaderServices"
     _places: ClassVar[tuple[str, ...]]
     """The Arrow columns that say where a record is from."""
 
@@ -358,7 +356,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     def to_arrow(
         self, *, json: bool = False, schema: Any = None
-    ) -> "AsyncIterator[pyarrow.RecordBatch]":
+    ) -> "AsyncIterator[lazy.RecordBatch]":
         """Iterate over the records as Arrow record batches of one schema. There is at least one.
 
         The read needs an end: ``follow=False``, or ``end``. The columns are ``partition``,
@@ -463,7 +461,7 @@ class ArrowStream:
             self._source._stream = None
 
     @complete_read
-    async def record_batches(self) -> "AsyncIterator[pyarrow.RecordBatch]":
+    async def record_batches(self) -> "AsyncIterator[lazy.RecordBatch]":
         async for batch in self.frames.convert(self._lists()):
             yield batch
         self.finish()

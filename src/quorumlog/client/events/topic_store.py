@@ -7,8 +7,8 @@ methods into those of ``TopicEventStore``.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
 from quorumlog.client.events.topic_log import AsyncTopicLog
@@ -20,10 +20,6 @@ from quorumlog.eventstore.ports import AsyncSnapshotStore
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.types import Start
 
-if TYPE_CHECKING:
-    from quorumlog.client.groups.consumer import GroupConsumer
-    from quorumlog.client.groups.queue import Queue
-
 
 class AsyncTopicEventStore(AsyncEventStore):
     """An event store of a client. It also has subscriptions whose positions the cluster stores."""
@@ -34,8 +30,8 @@ class AsyncTopicEventStore(AsyncEventStore):
         types: EventTypes | None,
         subject_keys: SubjectKeys | None,
         snapshots: AsyncSnapshotStore,
-        queue: "Callable[..., Queue[Event]]",
-        group_consumer: "Callable[..., GroupConsumer[Event]]",
+        queue: "Callable[..., lazy.Queue[Event]]",
+        group_consumer: "Callable[..., lazy.GroupConsumer[Event]]",
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
@@ -51,7 +47,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         max_attempts: int = 5,
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "Queue[Event]":
+    ) -> "lazy.Queue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
         An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
@@ -73,7 +69,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         start: Start = "earliest",
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         ttl_s: float = DEFAULT_TTL_S,
-    ) -> "GroupConsumer[Event]":
+    ) -> "lazy.GroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
 
         One member at a time gets all events in their order. The arguments are those of

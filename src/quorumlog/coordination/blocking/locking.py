@@ -2,14 +2,11 @@
 
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorumlog import lazy
 from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
 from quorumlog.runtime.affinity import check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
-
-if TYPE_CHECKING:
-    from quorumlog.coordination.blocking.locks import Election, Lock
 
 
 class Locks(ABC):
@@ -30,7 +27,7 @@ class Locks(ABC):
         timeout_s: float | None = None,
         shared: bool = False,
         value: str = "",
-    ) -> "Lock":
+    ) -> "lazy.Lock":
         """Return a lock, for ``with``. Waiters get it in the order of their arrival.
 
         Args:
@@ -58,7 +55,7 @@ class Locks(ABC):
         ttl_s: float = DEFAULT_TTL_S,
         timeout_s: float | None = None,
         value: str = "",
-    ) -> "Lock":
+    ) -> "lazy.Lock":
         """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
         check_running("this client")
         made = self._async_locks().semaphore(
@@ -71,7 +68,7 @@ class Locks(ABC):
         )
         return self._background.register(Lock(made, self._background), again)
 
-    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "Election":
+    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "lazy.Election":
         """Return an election.
 
         Args:
