@@ -15,7 +15,6 @@ import time
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -56,17 +55,16 @@ def count(state, event):
     return state + 1
 
 
-def double(lines):
-    total = 0
-    for line in lines:
-        line.amount *= 2
-        total += line.amount
-    return total
+def to_cents(rows):
+    rows = list(rows)
+    for row in rows:
+        row["amount"] = int(row["amount"]) * 100
+    return rows
 
 
-def settle(line):
-    amount, line.amount = line.amount, 0
-    return 100 - amount
+def take_all(line):
+    taken, line.amount = line.amount, []
+    return sum(taken)
 
 
 def reused_rows():
@@ -133,13 +131,8 @@ CONSUMED = {
     "line numbers": (lambda _: csv.reader("ab"), lambda rows: [rows.line_num for _ in rows]),
     "pop": (lambda _: list(range(99)), lambda items: items.pop()),
     "pop with default": (lambda _: {"a": 1, "b": 2}, lambda order: order.pop("a", 9)),
-    "append": (lambda _: [1], lambda items: items.append(2) or items[:]),
-    "append to a sum": (lambda _: [1], lambda items: items.append(2) or sum(items)),
-    "reverse": (lambda _: [1, 2], lambda items: items.reverse() or items[:]),
-    "seen": (lambda _: set(), lambda seen: [] if 1 in seen else seen.add(1) or [1]),
-    "changed items": (lambda _: [Line(3)], double),
-    "changed items of an iterator": (lambda _: iter([SimpleNamespace(amount=3)]), double),
-    "changed once": (lambda _: Line(3), settle),
+    "swapped for an empty list": (lambda _: Line([1, 2]), take_all),
+    "changed rows": (lambda _: csv.DictReader(["amount", "3"]), to_cents),
     "queue": (filled_queue, lambda items: items.get_nowait()),
     "cursor": (cursor, lambda rows: rows.fetchone()[0]),
     "digest": (lambda _: io.BytesIO(b"a"), lambda file: hashlib.sha256(file.read()).hexdigest()),
@@ -200,6 +193,34 @@ def test_a_retry_stores_the_right_event_or_nothing(store, name, is_captured, ext
                 raise
             expected = []
     assert [event.data[0] for event in store.load("a") if event.type == "own"] == expected
+
+
+def advance(clock):
+    clock.amount += 4096
+    return clock.amount
+
+
+def stamp(order):
+    order["attempt"] += 1
+    return order
+
+
+@pytest.mark.parametrize("is_captured", [False, True])
+@pytest.mark.parametrize("name", ["clock", "stamp", "falling price"])
+def test_an_input_that_changes_without_being_consumed_is_retried_once(store, name, is_captured):
+    def decide(state, value):
+        calls.append(state)
+        return NewEvent(compute(value), "own")
+
+    calls = []
+    value, compute = {
+        "clock": (Line(0), advance),
+        "stamp": ({"attempt": 0}, stamp),
+        "falling price": (Line([]), lambda _: 10 - len(store.load("a").events)),
+    }[name]
+    command = [lambda state: decide(state, value)] if is_captured else [decide, value]
+    assert store.aggregates(int, count, version=1).execute("a", *command).state == 3
+    assert calls == [0, 1, 2]
 
 
 def test_the_last_call_of_a_decision_is_the_stored_one(store):

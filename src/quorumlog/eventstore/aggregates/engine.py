@@ -238,24 +238,21 @@ class Engine(Generic[S]):
         has consumed an input."""
         from quorumlog.eventstore.aggregates.retry_check import RetryCheck
 
-        # Before the read, because any time between the read and the append invites a conflict.
-        check = RetryCheck(command.decide, self._state_class, inputs, conflict)
-        base = await self._states.current(key)
-        decision = earlier
-
-        def retry() -> list[object] | Exception:
-            nonlocal decision
-            decision = self._decide(command, inputs, base)
-            return self._outcome(decision)
-
         def probe() -> list[object] | Exception:
             return self._outcome(self._decide(command, inputs, earlier.base))
 
+        check = RetryCheck(
+            command.decide, self._state_class, inputs, conflict, self._outcome(earlier), probe
+        )
         try:
-            check.verify(self._outcome(earlier), retry(), probe, retry)
+            check.before_retry()
+            base = await self._states.current(key)
+            decision = self._decide(command, inputs, base)
+            if check.after_retry(self._outcome(decision)):
+                # A program may keep a result of the last call, so that must be the stored one.
+                decision = self._decide(command, inputs, base)
         except WrongExpectedVersion:
-            conflict.__cause__ = decision.error
-            return _Decision(base, [], error=conflict)
+            return _Decision(earlier.base, [], error=conflict)
         inputs.warn_of_unbuffered()
         return decision
 

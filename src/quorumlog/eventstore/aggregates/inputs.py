@@ -61,7 +61,7 @@ class Inputs:
         self._containers: dict[int, _Container] = {}
         self._files: list[tuple[Any, int]] = []
         self._unbuffered: list[object] = []
-        self.decisions = 0
+        self._is_retry = False
         for argument in arguments:
             cls = type(argument)  # a lazy object would run code at any access
             if cls in (list, tuple, dict):
@@ -73,9 +73,9 @@ class Inputs:
                 self._add_iterators([argument])
 
     def __enter__(self) -> tuple[object, ...]:
-        if self.decisions:
+        if self._is_retry:
             self._files = [each for each in self._files if _rewind(*each)]
-        self.decisions += 1
+        self._is_retry = True
         if not self.recordings:
             return self.arguments
         replays: dict[int, object] = {key: Replay(each) for key, each in self.recordings.items()}
@@ -90,7 +90,9 @@ class Inputs:
         """Whether each decision has found ``value`` as the first one did."""
         if id(value) in self.recordings:
             return not self.recordings[id(value)].is_bypassed
-        return id(value) in self._containers or any(value is file for file, _ in self._files)
+        if any(value is file for file, _ in self._files):
+            return not getattr(value, "closed", False)
+        return id(value) in self._containers
 
     def warn_of_unbuffered(self) -> None:
         for iterator in self._unbuffered:

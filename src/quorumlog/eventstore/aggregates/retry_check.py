@@ -3,17 +3,14 @@
 This file is frozen: it inspects the program only because released programs rely on an error in that
 case. Add no patterns. It is imported at the first conflict, and changes nothing that it finds.
 
-The *inputs* are the arguments of ``decide`` and what it captures. A retry that gives other events
-than the attempt before has one of three causes: the new state, a clock or random values, or a
-consumed input. Inspection cannot tell which, so it only names a *suspect*. With one, the decision
-runs again on the earlier state, and these *probes* are compared with that attempt, field by field:
+The *inputs* are the arguments of ``decide`` and what it captures. An iterator does not tell whether
+it was used, so the search only names *suspects*. With one, the decision runs again on the earlier
+state. If this *probe* gives other events than before, the conflict is raised in two cases:
 
-- A field that is equal, or a time, shows nothing.
-- A field that has *settled* on another value shows an input that is used up.
-- A field that keeps changing is random, unless an input moves with it.
+- An input has shrunk meanwhile, or is finite and does not tell its size.
+- A field keeps its new value in further probes, unlike a random one, and is no time.
 """
 
-import dis
 import gc
 import io
 import itertools
@@ -30,7 +27,6 @@ from enum import Enum
 from functools import lru_cache, partial
 from logging import Logger
 from numbers import Number
-from random import Random
 from types import (
     BuiltinFunctionType,
     CodeType,
@@ -43,11 +39,11 @@ from types import (
     ModuleType,
     NoneType,
 )
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 from uuid import UUID
 
 from quorumlog.errors import WrongExpectedVersion
-from quorumlog.eventstore.aggregates.inputs import REMEDY, Inputs
+from quorumlog.eventstore.aggregates.inputs import REMEDY, Inputs, Recording
 from quorumlog.program_warnings import warn_of_loss
 
 Outcome = list[object] | Exception
@@ -57,197 +53,156 @@ _Fields = dict[_Path, object]
 
 _VALUES: Final = (str, int, float, bytes, NoneType, UUID, date, time_of_day, timedelta, Number)
 _CONSTANTS: Final = (*_VALUES, tzinfo, range, Enum, re.Pattern, Logger, CodeType, FrameType)
-_COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque, bytearray)
+_MUTABLE: Final = (dict, list, set, deque, bytearray)
+_COLLECTIONS: Final = (*_MUTABLE, tuple, frozenset)
 _COUNTERS: Final = (itertools.count, itertools.cycle)
 _WRAPPERS: Final = ("builtins", "itertools", "_collections", "_csv")
 """The modules of the iterators whose sources only the garbage collector can list."""
 
 _IMPLICIT: Final = ("__call__", "__iter__", "__next__", "__aiter__", "__enter__", "__getitem__")
-_TIMERS: Final = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 _READS: Final = ("read", "readline", "readlines", "readinto")
-_WRITES: Final = (
-    *("pop", "popleft", "popitem", "heappop", "clear", "remove", "discard", "update", "setattr"),
-    *("difference_update", "STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR"),
-    *("DELETE_SUBSCR", "-="),
-)
-"""The names, instructions and operators with which code can change an input."""
+_TAKES: Final = ("pop", "popleft", "popitem", "heappop", "clear", "remove", "discard")
 
 _MAX_OBJECTS: Final = 2000
 _MAX_ITEMS: Final = 500
 """How many items of each collection are searched."""
 _MAX_DEPTH: Final = 32
 _PROBES: Final = 16
-"""A field has settled if it is equal in so many probes. A coin toss rarely is."""
+"""A field keeps its value if it is equal in so many probes. A coin toss rarely is."""
 _CLOCK_RANGE_S: Final = 600
 
 _TIME_OF_DAY: Final = re.compile(r"\d\d:\d\d(:\d\d([.,]\d+)?)?")
-_MIN_TOKEN_LENGTH: Final = 8
 _MISSING: Final = object()
 
 
 class RetryCheck:
-    """The check of one retry. Create it before the decision runs again."""
+    """The check of one retry. Its methods raise ``conflict`` if the retry cannot be trusted.
+
+    Args:
+        earlier: of the attempt that had the conflict.
+        probe: decides again on the state of that attempt.
+    """
 
     def __init__(
-        self, decide: object, state_class: type, inputs: Inputs, conflict: WrongExpectedVersion
+        self,
+        decide: object,
+        state_class: type,
+        inputs: Inputs,
+        conflict: WrongExpectedVersion,
+        earlier: Outcome,
+        probe: Callable[[], Outcome],
     ) -> None:
         self._inputs = inputs
         self._conflict = conflict
+        self._earlier = _fields_of(earlier)
+        self._probe = probe
         arguments = [*inputs.arguments, *(each.items[:] for each in inputs.recordings.values())]
         self._roots = [decide, state_class, *arguments]
-        self._search = _Search(self._roots, inputs, only_named=True)
-        self._passed = _Search(arguments, inputs, only_named=False).found
+        search = _Search(self._roots, inputs, only_named=True)
+        self._names = search.names
         # Library code can read an iterator in an argument, under a name that the search misses.
-        hidden = {key: each for key, each in self._passed.items() if _is_plain_iterator(each)}
-        self._objects = list((self._search.found | hidden).values())
-        self._remaining = [_remaining(each) for each in self._objects]
-        self._contents = [_parts_of(each) for each in self._objects]
+        passed = _Search(arguments, inputs, only_named=False).found
+        found = search.found | {
+            key: each for key, each in passed.items() if _is_plain_iterator(each)
+        }
+        self._objects = [each for each in found.values() if not inputs.is_restored(each)]
+        self._sizes = [_remaining(each) for each in self._objects]
+        self._replayed = [
+            (each, _fields_of(each.items[:_MAX_ITEMS]))
+            for each in inputs.recordings.values()
+            if _may_replay_wrongly(each)
+        ]
+        self._streams = [each for each in self._objects if self._is_read(each)]
 
-    def verify(
-        self,
-        earlier: Outcome,
-        retried: Outcome,
-        probe: Callable[[], Outcome],
-        retry: Callable[[], Outcome],
-    ) -> None:
-        """Raise the conflict if the latest retry cannot be trusted.
+    def before_retry(self) -> None:
+        """Probe if the decision has an iterator or a file."""
+        if suspects := self._streams + [each.source for each, _ in self._replayed]:
+            self._judge(suspects, _differences)
 
-        Args:
-            earlier: of the attempt that had the conflict.
-            retried: of the retry.
-            probe: decides on the state of ``earlier``.
-            retry: replaces the retry. It follows the probes, because a program may keep a result
-                of the last call of its decision.
-        """
-        before, after = _fields_of(earlier), _fields_of(retried)
-        shrunk = self._shrunk()
-        if before == after:
-            self._warn(shrunk)
-            return
-        if not shrunk and not _differences(before, after):
-            return
-        streams = [each for each in self._unrestored() if self._is_read(each)]
-        endless = [each for each in streams if _is_endless(each)]
-        finite = [each for each in streams if not _is_endless(each)]
-        changed = self._changed(before, after)
-        suspects = shrunk + finite + changed + self._changeable()
-        has_lost = any(_is_less(before, after, path) for path in _differences(before, after))
-        if endless and not suspects and not has_lost:
-            again = _fields_of(retry())
-            self._refuse([each for each in endless if not _is_endless(each)])
-            self._warn(endless if _differences(after, again) else [])
-            return
+    def after_retry(self, retried: Outcome) -> bool:
+        """Probe if the retry suggests that a collection was drained, and return whether it did.
+        Nearly every command has a collection, so that alone is no reason."""
+        fields = _fields_of(retried)
+        if not _differences(self._earlier, fields):
+            return False
+        suspects = self._shrunk() + [each for each in self._objects if self._may_be_drained(each)]
+        if suspects:
+            self._judge(suspects, _differences)
         # An error of the retry is no silent loss, so it does not justify a weak suspicion.
-        is_silent_loss = has_lost and not isinstance(retried, Exception)
-        doubts = suspects or endless or (self._remote_suspects() if is_silent_loss else [])
-        if not doubts:
-            return
+        elif _losses(self._earlier, fields) and not isinstance(retried, Exception):
+            suspects = self._distant_suspects()
+            if suspects:
+                self._judge(suspects, _losses)
+        return bool(suspects)
 
-        moving = changed + [each for each in finite if _hides_progress(each)]
-        probed = _fields_of(probe())
-        self._compare(before, probed, shrunk, moving, endless)
-        settled = _differences(before, probed)
-        if not suspects:
-            settled = [path for path in settled if _is_less(before, probed, path)]
-        if _stays(settled, probed, probe):
-            self._refuse(doubts)
-        if changed:  # a change such as `reverse` undoes itself in every second run
-            self._compare(before, _fields_of(probe()), shrunk, moving, [])
-        self._compare(after, _fields_of(retry()), shrunk, moving, [])
-
-    def _compare(
-        self, one: _Fields, other: _Fields, shrunk: list[Any], moving: list[Any], endless: list[Any]
+    def _judge(
+        self, suspects: list[Any], compare: Callable[[_Fields, _Fields], list[_Path]]
     ) -> None:
-        """Judge two decisions on the same state by the inputs that have moved between them."""
-        differences = _differences(one, other)
-        if not differences:
-            self._warn(shrunk if one != other else [])
+        probed = _fields_of(self._probe())
+        if probed == self._earlier:
             return
-        self._refuse(shrunk)
-        is_random = any(issubclass(type(each), Random) for each in self._objects)
-        is_random |= not self._search.names.isdisjoint(_TIMERS)
-        if not all(_are_tokens(one.get(path), other.get(path)) for path in differences):
-            self._refuse([each for each in moving if not is_random or self._is_passed_data(each)])
-        self._warn(endless + [each for each in moving if is_random or _is_stream(each)])
+        paths, shrunk = compare(self._earlier, probed), self._shrunk()
+        consumed = shrunk + [each for each in self._streams if self._is_finite(each)]
+        if paths and consumed:
+            self._refuse(consumed[0])
+        # Further probes would only take more items from a generator of ids.
+        may_be_used_up = not all(map(_is_running, suspects)) or _losses(self._earlier, probed)
+        if may_be_used_up and _stays(paths, probed, self._probe):
+            self._refuse(suspects[0])
+        if skipping := shrunk + self._streams:
+            warn_of_loss(
+                "a command is retried after a conflict, and skips what its decision has taken from "
+                f"an input ({type(skipping[0]).__name__}). If each item counts, {REMEDY}",
+                may_raise=False,
+            )
 
-    def _is_passed_data(self, value: object) -> bool:
-        return id(value) in self._passed and _is_data(value)
-
-    def _unrestored(self) -> list[Any]:
-        return [each for each in self._objects if not self._inputs.is_restored(each)]
+    def _refuse(self, consumed: object) -> NoReturn:
+        self._conflict.args = (
+            f"{self._conflict}. The command is not retried, because its decision has consumed an "
+            f"input ({type(consumed).__name__}) that cannot be rewound: {REMEDY}",
+        )
+        raise self._conflict
 
     def _is_read(self, value: object) -> bool:
         """Whether ``value`` is a stream that the decision may read. A web request has the methods
         of a file, but most decisions use only its attributes."""
-        if not _is_stream(value):
-            return False
-        return _is_iterator(value) or not self._search.names.isdisjoint(_READS)
+        return _is_stream(value) and (_is_iterator(value) or not self._names.isdisjoint(_READS))
+
+    def _is_finite(self, stream: object) -> bool:
+        """Whether a stream without a size has data, unlike a cursor for lookups or a source of
+        ids."""
+        if id(stream) in self._inputs.recordings:
+            return False  # its items are replayed
+        if hasattr(type(stream), "fetchone"):
+            return "execute" not in self._names
+        take = getattr(type(stream), "__next__", None)
+        return type(take) is FunctionType and "StopIteration" in _names_in(take.__code__)
+
+    def _may_be_drained(self, value: object) -> bool:
+        if _is_queue(value):
+            return _remaining(value) == 0
+        return issubclass(type(value), _MUTABLE) and not self._names.isdisjoint(_TAKES)
 
     def _shrunk(self) -> list[Any]:
-        """The inputs from which the retry has taken something."""
-        return [
+        """The inputs that have lost something since the conflict, and the iterators whose buffered
+        items have changed."""
+        shrunk = [
             each
-            for each, before in zip(self._objects, self._remaining, strict=True)
-            if before is not None and not self._inputs.is_restored(each)
-            if (_remaining(each) or 0) < before
+            for each, size in zip(self._objects, self._sizes, strict=True)
+            if size is not None and (_remaining(each) or 0) < size
         ]
+        for recording, before in self._replayed:
+            now = _fields_of(recording.items[:_MAX_ITEMS])
+            if any(path in before for path in _differences(before, now)):
+                shrunk.append(recording.source)
+        return shrunk
 
-    def _changed(self, before: _Fields, after: _Fields) -> list[Any]:
-        """The inputs that the retry has changed, except for those that look like logs or counters
-        of calls and events."""
-        events = len({path[0] for path in after})
-        changed = []
-        for each, old in zip(self._objects, self._contents, strict=True):
-            if _is_stream(each) or self._inputs.is_restored(each):
-                continue
-            new = _parts_of(each)
-            is_passed_data = self._is_passed_data(each)
-            max_step = 0 if is_passed_data else max(events, 1)
-            growth = len(new) - len(old) if issubclass(type(each), list | deque) else 0
-            is_log = len(new) == growth * self._inputs.decisions and len(after) <= len(before)
-            has_grown = growth > 0 and (is_passed_data or not is_log)
-            if has_grown or any(_is_change(old[key], new.get(key), max_step) for key in old):
-                changed.append(each)
-        return changed
-
-    def _changeable(self) -> list[Any]:
-        """The inputs that the first decision may have changed once and for all."""
-        objects, names = self._unrestored(), self._search.names
-        found = [each for each in objects if _is_queue(each)]
-        if "add" in names:
-            found += [each for each in objects if type(each) is set]
-        if not names.isdisjoint(_WRITES):
-            mutable = [each for each in objects if not callable(each) and type(each) is not tuple]
-            mutable = [each for each in mutable if type(each) is not ModuleType]
-            found += sorted(mutable, key=lambda each: _remaining(each) != 0)
-        # An iterator may reuse an item, or invalidate it when it gives the next one.
-        for recording in self._inputs.recordings.values():
-            if not all(issubclass(type(each), _CONSTANTS) for each in recording.items):
-                found.append(recording.source)
-        return found
-
-    def _remote_suspects(self) -> list[Any]:
+    def _distant_suspects(self) -> list[Any]:
         """What code outside the search may have used up. Most large objects have such a part."""
         search = _Search([*self._roots, *self._objects], self._inputs, only_named=False)
         found = [each for each in search.found.values() if _is_stream(each) or _is_empty(each)]
+        found = [each for each in found if not self._inputs.is_restored(each)]
         return found if search.is_complete else [*found, self._roots[-1]]
-
-    def _refuse(self, inputs: list[Any]) -> None:
-        if inputs:
-            self._conflict.args = (
-                f"{self._conflict}. The command is not retried, because its decision has consumed "
-                f"or changed an input ({type(inputs[0]).__name__}) that cannot be rewound: "
-                f"{REMEDY}",
-            )
-            raise self._conflict
-
-    def _warn(self, inputs: list[Any]) -> None:
-        if inputs:
-            warn_of_loss(
-                "a command is retried after a conflict, and skips what its decision has taken from "
-                f"an input ({type(inputs[0]).__name__}). If each item counts, {REMEDY}",
-                may_raise=False,
-            )
 
 
 # The comparison of events
@@ -287,10 +242,9 @@ def _stays(paths: list[_Path], probed: _Fields, probe: Callable[[], Outcome]) ->
     return bool(paths)
 
 
-def _is_less(before: _Fields, after: _Fields, path: _Path) -> bool:
-    if path not in before or path not in after:
-        return path in before
-    return not after[path] or len(str(after[path])) < len(str(before[path]))
+def _losses(before: _Fields, after: _Fields) -> list[_Path]:
+    """The fields that are gone, or have become empty or zero."""
+    return [path for path in before if path not in after or (before[path] and not after[path])]
 
 
 def _are_clock_times(one: object, other: object) -> bool:
@@ -303,12 +257,6 @@ def _are_clock_times(one: object, other: object) -> bool:
     now_s = time.time()
     units = (1, 1e3, 1e6, 1e9)
     return any((now_s - _CLOCK_RANGE_S) * n < one <= other < (now_s + 1) * n for n in units)
-
-
-def _are_tokens(one: object, other: object) -> bool:
-    if isinstance(one, str | bytes) and isinstance(other, str | bytes):
-        return len(one) == len(other) >= _MIN_TOKEN_LENGTH
-    return isinstance(one, UUID) and isinstance(other, UUID)
 
 
 # The search for inputs. It goes by classes, because a lazy object runs code at any access.
@@ -357,7 +305,7 @@ class _Search:
             for base in filter(self._is_own, value.__mro__):
                 self._add_if_named(dict(vars(base)))
         elif cls is ModuleType:
-            if self._is_own(value) or value.__name__ in ("random", "secrets"):
+            if self._is_own(value):
                 self._add_if_named(dict(vars(value)))
             elif value is sys:
                 self._add_if_named({"stdin": sys.stdin})
@@ -405,10 +353,8 @@ def _package_of(value: Any) -> str:
 
 @lru_cache(1024)
 def _names_in(code: CodeType) -> tuple[str, ...]:
-    """The global variables, attributes and quoted texts that ``code`` uses, and its ``_WRITES``."""
+    """The global variables, attributes and quoted texts that ``code`` uses."""
     names = list(code.co_names)
-    for each in dis.get_instructions(code):
-        names += (word for word in (each.opname, each.argrepr) if word in _WRITES)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             names += _names_in(constant)
@@ -493,14 +439,6 @@ def _remaining(value: Any) -> int | None:
     return None
 
 
-def _is_change(old: Any, new: Any, max_step: int) -> bool:
-    if type(old) is int and type(new) is int:
-        return not 0 <= new - old <= max_step
-    if issubclass(type(old), _VALUES) and type(old) is type(new):
-        return old is not new and bool(old != new) and not _are_clock_times(old, new)
-    return old is not new
-
-
 def _is_data(value: object) -> bool:
     cls = type(value)
     is_record = hasattr(cls, "__dataclass_fields__") or hasattr(cls, "__pydantic_fields_set__")
@@ -531,27 +469,13 @@ def _is_stream(value: Any) -> bool:
     return _is_iterator(value) or hasattr(cls, "read") or hasattr(cls, "recv")
 
 
-def _hides_progress(stream: Any) -> bool:
-    """Whether ``stream`` can give items without a change of any ``_remaining``."""
-    if type(stream) is GeneratorType and stream.gi_frame is None:
-        return False
-    is_wrapper = type(stream).__module__ in _WRAPPERS and bool(_sources_of(stream))
-    return _remaining(stream) is None and not is_wrapper
+def _is_running(stream: Any) -> bool:
+    return type(stream) is GeneratorType and stream.gi_frame is not None
 
 
-def _is_endless(stream: Any, depth: int = 0) -> bool:
-    """Whether ``stream`` makes its items from nothing, as a generator of ids does."""
-    cls = type(stream)
-    if cls in _COUNTERS:
-        return True
-    if depth == _MAX_DEPTH or not _is_plain_iterator(stream) or _remaining(stream) is not None:
-        return False
-    parts = list(_parts_of(stream).values())
-    if cls is GeneratorType:
-        may_be = stream.gi_frame is not None
-    elif type(getattr(cls, "__next__", None)) is FunctionType:
-        may_be = "StopIteration" not in _names_in(cls.__next__.__code__)
-    else:
-        may_be = cls in (map, zip, enumerate) and bool(parts)
-    sources = [each for each in parts if _is_stream(each) or _remaining(each) is not None]
-    return may_be and all(_is_endless(each, depth + 1) for each in sources)
+def _may_replay_wrongly(recording: Recording) -> bool:
+    """Whether an iterator has reused an item, or its items may have been changed. The items of a
+    built-in iterator may be changed like those of a list, as every release has allowed."""
+    ids = [id(each) for each in recording.items if not issubclass(type(each), _CONSTANTS)]
+    is_built_in = type(recording.source).__module__ in ("builtins", "itertools")
+    return len(set(ids)) < len(ids) if is_built_in else bool(ids)
