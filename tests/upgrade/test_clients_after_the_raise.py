@@ -74,18 +74,23 @@ def test_a_release_continues_its_backups_and_restores_an_earlier_topic(tmp_path,
         assert values(client, "new") == [b"before", b"after"]
 
 
-COPY = "import sys, quorumlog; quorumlog.connect(sys.argv[1]).backup(sys.argv[2])"
-
-
 @pytest.mark.parametrize("earlier", [(0, 4), (0, 5)], ids=level_text)
-def test_a_release_writes_no_directory_that_would_lack_the_guards(address, tmp_path, earlier):
+def test_a_release_verifies_its_backup_but_restores_no_later_level(tmp_path, earlier):
+    """The result would not have the loss guards."""
     commit, backups, target = RELEASES[earlier], tmp_path / "backups", tmp_path / "target"
-    succeed(commit, address, "cluster", "backup", backups)
-    for program in (("-c", COPY, address), ("-m", "quorumlog", "cluster", "restore", backups)):
-        refused = run_with(commit, *program, target)
-        assert refused.returncode
-        assert "this release" in refused.stderr
-        assert not target.exists()
+    node = running_node(tmp_path / "node", initial_feature_level="0.4")
+    with node as address, Client(address) as client:
+        client.raise_feature_level()
+        client.create_topic("t")
+        send(client, "t", b"deleted", b"kept")
+        client.delete_before("t", 0, 1)
+        succeed(commit, address, "cluster", "backup", backups)
+    verified = run_with(commit, "-m", "quorumlog", "cluster", "backups", backups, "--verify")
+    assert verified.returncode == 0, verified.stderr
+    refused = run_with(commit, "-m", "quorumlog", "cluster", "restore", backups, target)
+    assert refused.returncode
+    assert "this release" in refused.stderr
+    assert not target.exists()
 
 
 def test_release_0_3_takes_backups_only_at_its_level(tmp_path):
@@ -111,7 +116,7 @@ with quorumlog.Client(sys.argv[1]) as client:
     for name in "cluster_status plan_balance list_groups whoami".split():
         if hasattr(client, name):
             getattr(client, name)()
-    client.alter_topic("guarded", config={"retention_bytes": 2**40})
+    client.alter_topic("guarded", retention_bytes=2**40)
     try:
         with client.producer("guarded", fencing_token=1) as producer:
             producer.send(b"refused")
