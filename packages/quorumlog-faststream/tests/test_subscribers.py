@@ -3,7 +3,7 @@
 import asyncio
 import functools
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 
 import pytest
 from faststream import AckPolicy
@@ -351,3 +351,23 @@ async def test_a_handler_that_does_not_run_is_refused_and_its_record_remains(bro
         (other := broker.subscriber("t"))(generator)
         with pytest.raises(SetupError, match="the handler generator is a generator"):
             await other.start()
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_refused_output_without_the_handlers_context_repeats_the_message(broker, kind):
+    producers = []
+
+    @broker.subscriber("t", **{kind: "g"})
+    async def handle(body: str) -> None:
+        producer = broker.client.producer("out", fencing_token=len(producers) + 1)
+        await asyncio.create_task(producer.produce(b""), context=Context())
+        producers.append(producer)
+
+    async with TestQuorumlogBroker(broker, raise_errors=False):
+        await broker.client.create_topic("out")
+        await broker.client.fence("out", 0, 2)
+        await broker.publish("a", "t")
+        await until(lambda: len(producers) == 2)
+        producers[0].abort()
+        await producers[1].close()
+        assert await broker.client.offset("out", 0, "latest") == 1

@@ -66,12 +66,6 @@ def could_catch_an_error(consumer):
             repr(value)
 
 
-def searches_and_takes_slices(consumer):
-    records = search(consumer.getmany(10))
-    for start in range(0, len(records), 2):
-        handle_all(records[start : start + 2])
-
-
 def leaves_values(consumer):
     values = consumer.next_batch().values()
     for value in values:
@@ -99,7 +93,6 @@ FINISHING = [
     lambda consumer: list(search(consumer.getmany(10))),
     lambda consumer: handle_all(search(consumer.next_batch()).records()),
     lambda consumer: search(consumer.next_batch()).values(),
-    searches_and_takes_slices,
     dumps_values,
     skips_bad_values,
     could_catch_an_error,

@@ -246,12 +246,11 @@ class Handling:
 class _WatchedList(list[T]):
     """The result of ``getmany``: a list that notes if an exception ends a loop over it."""
 
-    __slots__ = ("_indexed_count", "_source", "handling")
+    __slots__ = ("_source", "handling")
 
     def watch(self, handling: Handling, source: object) -> None:
         self.handling = handling
         self._source = source
-        self._indexed_count = 0
 
     def __iter__(self) -> Iterator[T]:
         iterator = super().__iter__()
@@ -261,18 +260,6 @@ class _WatchedList(list[T]):
         return self.handling.watched(
             iterator, iterator.__next__, self._source, is_over_values=is_over_values
         )
-
-    def __getitem__(self, index: Any) -> Any:
-        """After a loop, taking all records in order by index or in slices is a further pass."""
-        found = super().__getitem__(index)
-        if hasattr(self, "handling") and any(loop.exit for loop in self.handling._loops):
-            taken = range(len(self))[index]
-            for position in taken if isinstance(taken, range) else [taken]:
-                self._indexed_count += position == self._indexed_count
-            if self._indexed_count == len(self):
-                self._indexed_count = 0
-                self.handling.note_pass(self._source, ())
-        return found
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self.copy(),)
