@@ -57,7 +57,7 @@ class Ending(NamedTuple):
         is_interrupted: an exception or a signal has ended the program's work.
         has_finished: the last records that were returned count as processed.
         is_guess: the inspection decides what is committed.
-        may_lose: it counts values of which it cannot see whether the program has left some.
+        may_lose: it counts records of which it cannot see whether the program has left some.
     """
 
     is_interrupted: bool
@@ -69,7 +69,7 @@ class Ending(NamedTuple):
         if self.is_guess:
             verdict = "finished" if self.has_finished else "not finished, so they will repeat"
             if self.has_finished and self.may_lose:
-                verdict += ", so any values that the program has skipped are lost"
+                verdict += ", so any that the program has skipped are lost"
             warn_of_deprecation(
                 f"close() has guessed that the last records were {verdict}. This is deprecated: "
                 "use `consumer.work(handler)`, or pass `auto_commit_s=None` and call "
@@ -174,6 +174,8 @@ class Handling:
             # of one batch to a function would never advance. But a stop makes leaving likely.
             may_lose = self._has_passed_values()
             is_in_doubt |= may_have_left or (may_lose and is_stopped)
+        # A loop that was left for good looks like a search if any other pass follows it.
+        may_lose |= any(length_hint(loop.rest) for loop in self._loops if loop not in unread)
         has_left_loop = any(
             loop.exit and (loop.rest == () or length_hint(loop.rest)) for loop in self._loops
         )
