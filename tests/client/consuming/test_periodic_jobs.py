@@ -117,6 +117,13 @@ def test_a_job_advances_or_is_told_that_it_repeats(client, job):
     assert (committed(client), is_told) == ((5, False) if job in FINISHING else (0, True))
 
 
+def test_a_loop_that_is_taken_for_a_search_is_told_of_a_possible_loss(client):
+    consumer = client.group_consumer("in", "g")
+    assert sum(len(record.value) for record in search(consumer.getmany(10))) == 5
+    with pytest.warns(DeprecationWarning, match="skipped are lost"):
+        consumer.close()
+
+
 async def test_a_job_that_takes_values_and_stops_itself_moves_its_checkpoint(client):
     async with quorumlog.connect_async("memory:periodic") as own:
         consumer = own.consumer("in", checkpoint="c")
