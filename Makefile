@@ -251,6 +251,10 @@ bench: setup ## Measure all figures of the README and the manual, in an hour: ON
 	-$(if $(filter peers loads mixed,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
 
+.PHONY: speed
+speed: setup ## Compare the speed with an earlier commit, in five minutes: BASE=COMMIT, ONLY="lone command 12 100 replay bulk", ROUNDS=5
+	$(BIN)/python -m bench.speed '$(or $(BASE),HEAD)' $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS))
+
 .PHONY: scale
 scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
 	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)
