@@ -48,6 +48,13 @@ async def test_blocked_functions_get_threads_up_to_the_limit():
         assert len(set(await asyncio.gather(*(executor.run(meet) for _ in range(12))))) == 3
 
 
+async def test_after_a_burst_one_thread_gets_all_single_calls():
+    together = threading.Barrier(3, timeout=30)
+    with closing(ThreadExecutor(3)) as executor:
+        await asyncio.gather(*(executor.run(together.wait) for _ in range(3)))
+        assert len({await executor.run(threading.current_thread) for _ in range(50)}) == 1
+
+
 async def test_cancelling_stops_only_a_function_that_has_not_begun():
     began, may_end, done = threading.Event(), threading.Event(), []
 

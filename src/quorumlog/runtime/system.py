@@ -11,6 +11,7 @@ import re
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, TypeVar
@@ -32,6 +33,8 @@ else:
 
 T = TypeVar("T")
 _Job = tuple[Callable[[], object], "Future[Any]", "_Waiter | None"]
+_Inbox = unpatched.SimpleQueue[_Job | None]
+"""The next job of one thread. None tells it to end."""
 PathArgument = str | os.PathLike[str]
 
 _MAX_BUFFERS = 1024
@@ -510,6 +513,9 @@ class ThreadExecutor:
 
     With ``ThreadPoolExecutor``, the second future and its locks cost as much as a small flush.
 
+    Each thread has an inbox. A queue that they share would wake two of them for each function, and
+    use them in rotation, so that none finds its memory in the processor's cache.
+
     Args:
         closes_at_exit: a program that ends without closing this executor waits for its functions.
     """
@@ -522,11 +528,11 @@ class ThreadExecutor:
         self._max_threads = threads
         self._closes_at_exit = closes_at_exit
         self._threads: list[threading.Thread] = []
-        self._jobs: unpatched.SimpleQueue[_Job | None] = unpatched.SimpleQueue()
-        """None tells the threads to end."""
+        self._idle: list[_Inbox] = []
+        """Of the threads without a job. The one that has worked last is at the end."""
+        self._backlog: deque[_Job] = deque()
+        """The jobs that wait because all threads are busy."""
         self._lock = threading.Lock()
-        self._unfinished = 0
-        """The functions that run or wait. Another thread starts only if all threads are busy."""
         self._is_closed = False
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
@@ -550,15 +556,15 @@ class ThreadExecutor:
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("this executor is closed")
-            if len(self._threads) <= min(self._unfinished, self._max_threads - 1):
-                try:
-                    self._start_thread()
-                except RuntimeError:
-                    # At the limit of the system, the threads that exist do all the work.
-                    if not self._threads:
-                        raise
-            self._unfinished += 1
-            self._jobs.put((function, future, waiter))
+            if not self._idle and len(self._threads) < self._max_threads:
+                self._start_thread()
+            if self._idle:
+                # Not `pop`: a signal handler could raise after that call, and lose the thread.
+                inbox = self._idle[-1]
+                del self._idle[-1]
+                inbox.put((function, future, waiter))
+            else:
+                self._backlog.append((function, future, waiter))
         return future
 
     def close(self) -> None:
@@ -572,7 +578,8 @@ class ThreadExecutor:
         """As :meth:`close`, without waiting. For functions that may hang, and may be lost."""
         with self._lock:
             self._is_closed = True
-        self._jobs.put(None)
+            for inbox in self._idle:
+                inbox.put(None)
         atexit.unregister(self._close_at_exit)
 
     def _close_at_exit(self, process_id: int) -> None:
@@ -586,7 +593,8 @@ class ThreadExecutor:
         name = f"quorumlog-disk_{len(self._threads)}"
         # Whoever waits for the thread of this event loop also waits for the new one.
         work = relaying(is_relaying())(self._work)
-        thread = threading.Thread(target=work, name=name, daemon=True)
+        inbox = _Inbox()
+        thread = threading.Thread(target=work, args=[inbox], name=name, daemon=True)
         try:
             thread.start()
         except RuntimeError:  # at a limit of threads, or within `atexit` of Python 3.12
@@ -595,17 +603,16 @@ class ThreadExecutor:
             return  # the function waits for one of the others
         if not self._threads and self._closes_at_exit:
             atexit.register(self._close_at_exit, os.getpid())
+        self._idle.append(inbox)
         self._threads.append(thread)
 
-    def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            self._perform(*job)
+    def _work(self, inbox: _Inbox) -> None:
+        while (job := inbox.get()) is not None:
+            self._perform(job, inbox)
             del job  # it may hold large buffers
-        self._jobs.put(None)  # for the next thread
 
-    def _perform(
-        self, function: Callable[[], object], future: "Future[Any]", waiter: _Waiter | None
-    ) -> None:
+    def _perform(self, job: _Job, inbox: _Inbox) -> None:
+        function, future, waiter = job
         result, error = None, None
         try:
             if not future.cancelled():
@@ -613,7 +620,12 @@ class ThreadExecutor:
         except BaseException as caught:
             error = caught
         with self._lock:
-            self._unfinished -= 1
+            if self._backlog:
+                inbox.put(self._backlog.popleft())
+            elif self._is_closed:
+                inbox.put(None)
+            else:
+                self._idle.append(inbox)
             if waiter is not None and not waiter.has_given_up:
                 waiter.outcome = result, error
                 waiter.ended.release()
