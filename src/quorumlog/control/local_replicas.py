@@ -529,8 +529,9 @@ class LocalReplicaReconciler:
             config = self._metadata.topic_of(group).config
         except KeyError:
             return False  # the topic was deleted
-        limits = (config.retention, config._local_retention)
-        return any(is_segment_full(each, size_bytes, records) for each in limits)
+        if is_segment_full(config.retention, size_bytes, records):
+            return True
+        return config._is_tiered and is_segment_full(config._local_retention, size_bytes, records)
 
     def _first_leader(self, partition: PartitionInfo) -> NodeId:
         """The first replica of a new partition that can lead it now. Otherwise the others would

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
+from functools import lru_cache
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -130,11 +131,7 @@ class TopicConfig(KeepsFormerNames):
 
     @property
     def retention(self) -> Retention:
-        return Retention(
-            age_s=None if self.retention_ms == UNSET else self.retention_ms / 1000,
-            bytes=None if self.retention_bytes == UNSET else self.retention_bytes,
-            records=None if self.retention_records == UNSET else self.retention_records,
-        )
+        return _retention_of(self.retention_ms, self.retention_bytes, self.retention_records)
 
     @property
     def _can_hold_events(self) -> bool:
@@ -146,10 +143,7 @@ class TopicConfig(KeepsFormerNames):
 
     @property
     def _local_retention(self) -> Retention:
-        return Retention(
-            age_s=None if self.local_retention_ms == UNSET else self.local_retention_ms / 1000,
-            bytes=None if self.local_retention_bytes == UNSET else self.local_retention_bytes,
-        )
+        return _retention_of(self.local_retention_ms, self.local_retention_bytes, UNSET)
 
     def _changed_by(self, message: Message) -> "TopicConfig":
         """This configuration with the fields that are set in ``message``, a TopicConfig message of
@@ -158,6 +152,16 @@ class TopicConfig(KeepsFormerNames):
         return replace(
             self, **{each.name: named[each.name] for each in _FIELDS if each.name in named}
         )
+
+
+# Appends ask for the limits every few KiB, and checking a new Retention takes longer than they do.
+@lru_cache(maxsize=256)
+def _retention_of(age_ms: int, size_bytes: int, records: int) -> Retention:
+    return Retention(
+        age_s=None if age_ms == UNSET else age_ms / 1000,
+        bytes=None if size_bytes == UNSET else size_bytes,
+        records=None if records == UNSET else records,
+    )
 
 
 _FIELDS: Final = fields(TopicConfig)
