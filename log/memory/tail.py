@@ -72,6 +72,18 @@ class Tail:
         at = bisect_right(self.batches, offset, key=_BASE_OFFSET) - 1
         return None if at < 0 else self.batches[at].header.index
 
+    def newest(self, offset: int, within_bytes: int, max_bytes: int) -> list[Batch]:
+        """Batches from the one with ``offset`` on, at most ``max_bytes``, but at least one. Empty
+        unless that one begins within the last ``within_bytes``."""
+        batches, bounds = self.batches, self.bounds
+        begin = len(batches) - 1
+        # A consumer that keeps up asks for the last batch.
+        if batches and batches[begin].header.base_offset > offset:
+            begin = bisect_right(batches, offset, key=_BASE_OFFSET) - 1
+        if begin < 0 or bounds[-1] - bounds[begin] > within_bytes:
+            return []
+        return batches[begin : bisect_right(bounds, bounds[begin] + max_bytes, begin + 2) - 1]
+
     def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
         """The batch of each offset, up to the first that is before the tail. None is after it.
 

@@ -139,10 +139,14 @@ class LogView:
             layout = self._layout
             if offset >= layout.end_offset:
                 return True
-            index = layout.tail.find_offset(offset)
-            if index is None:
-                return False
-            return layout.tail.bytes_between(index, layout.next_index) <= _NEAR_END_BYTES
+            return bool(layout.tail.newest(offset, _NEAR_END_BYTES, max_bytes=0))
+
+    def fetch_near_end(self, offset: int, max_bytes: int, end_offset: int) -> Fetched | None:
+        """As :meth:`fetch` for an offset that the log has, but None unless :meth:`is_near_end`."""
+        with self._state.lock:
+            self._state.check_usable()
+            batches = self._layout.tail.newest(offset, _NEAR_END_BYTES, max_bytes)
+        return _fetched(batches, end_offset, None) if batches else None
 
     def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
         """Complete batches from ``first_index`` on.

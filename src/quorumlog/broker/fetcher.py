@@ -47,7 +47,6 @@ from quorumlog.partition.values import (
 )
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import RaftGroupId
@@ -243,13 +242,9 @@ class Fetcher:
         shared = self._fetches.get(read) if is_shared else None
         if shared is not None:
             return shared
-        log = read.replica.log
-        if not log.is_near_end(read.offset):
+        found = read.replica.log.fetch_near_end(read.offset, read.max_bytes, read.end)
+        if found is None:
             return None
-        try:
-            found = cached(partial(log.fetch, read.offset, read.max_bytes, read.end))
-        except WouldBlock:
-            return None  # a flush in a thread has just dropped the batches from memory
         fetch = Fetch(found.data, found.next_offset, read.start, read.end, False, found.is_plain)
         return self._fetches.put(read, fetch) if is_shared else fetch
 

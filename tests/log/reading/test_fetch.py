@@ -1,12 +1,13 @@
 """A fetch of small batches, from memory and from files, with and without encryption."""
 
 from dataclasses import replace
+from itertools import product
 from random import Random
 
 import pytest
 
 from quorumlog.log.config import LogConfig
-from quorumlog.log.format.batch import SPARSE, Draft, Kind, gap_batch, join_batches
+from quorumlog.log.format.batch import SPARSE, Draft, Kind, gap_batch, join_batches, size_of
 from quorumlog.log.segments.key_ring import KeyRing
 from sim.disk import SimDisk
 from sim.storage.batches import open_log
@@ -65,3 +66,15 @@ def test_a_fetch_makes_no_object_for_a_batch(log_of):
         fetched = log.fetch(0, 100_000, log.end_offset)
     assert fetched.data == join_batches(with_records)
     assert calls.total() - 2 * calls["SegmentCipher._decrypted"] < 100
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_fetch_near_the_end_is_an_ordinary_one_from_the_last_64_kib_in_memory(log_of, seed):
+    log, batches = log_of([*Random(seed).choices([*DRAFTS, "gap"], k=120), "plain"])
+    for batch in batches:
+        index, offset = batch.header.index, batch.header.next_offset - 1
+        is_near = index >= log.memory_index and size_of(log.slice(index, 1 << 30)) <= 64 * 1024
+        assert log.is_near_end(offset) == is_near
+        for max_bytes, end in product([1, 168, 6000, 1 << 20], [offset + 1, log.end_offset]):
+            expected = log.fetch(offset, max_bytes, end) if is_near else None
+            assert log.fetch_near_end(offset, max_bytes, end) == expected
