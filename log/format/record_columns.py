@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 
 _MIN_MERGED: Final = 16
 """With fewer records, parsing the body again takes longer than it saves."""
+_MAX_UNIFORM_BYTES: Final = 768
+"""With a larger average size, looking at each record is faster than ``_is_uniform``, which copies
+the body several times."""
 
 
 class RecordColumns:
@@ -120,19 +123,20 @@ class RecordColumns:
             values, keys, headers, times = self._kafka
             return values[wanted], keys[wanted], headers[wanted], times[wanted]
         merged = _merged(self._data) if count >= _MIN_MERGED else None
-        if merged is not None and _is_uniform(merged, self._data, self._batch):
+        are_small = len(self._data) <= count * _MAX_UNIFORM_BYTES
+        if merged is not None and are_small and _is_uniform(merged, self._data, self._batch):
             return (
                 merged.values[wanted],
                 merged.keys[wanted] if merged.keys else [None] * count,
                 self.headers() if merged.headers else [NO_HEADERS] * count,
                 merged.times[wanted],
             )
-        # The records differ in their fields, or are few: look at each of them.
+        # The records differ in their fields, or are few or large: look at each of them.
         messages = self._batch.records[wanted]
         return (
             _values(messages),
-            [record.key if record.HasField("key") else None for record in messages],
-            _headers(messages),
+            _keys(messages) if merged is None or merged.keys else [None] * count,
+            _headers(messages) if merged is None or merged.headers else [NO_HEADERS] * count,
             _times(messages) if merged is None or merged.times else (),
         )
 
@@ -171,6 +175,10 @@ def fields_of(record: Record) -> tuple[bytes | None, bytes | None, Mapping[str, 
 
 def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:
     return [record.value or (b"" if record.HasField("value") else None) for record in messages]
+
+
+def _keys(messages: Sequence[Record]) -> Sequence[bytes | None]:
+    return [record.key if record.HasField("key") else None for record in messages]
 
 
 def _headers(messages: Sequence[Record]) -> Sequence[Mapping[str, bytes]]:
