@@ -4,6 +4,7 @@ This is a mode of the calling thread, like ``O_NONBLOCK`` for all its files. So 
 event loop and a file needs no second form, and only the implementations of ``Disk`` ask for it.
 """
 
+import io
 import os
 import threading
 from collections.abc import Callable
@@ -23,7 +24,6 @@ class WouldBlock(Exception):
 
 class _Thread(threading.local):
     may_block = True
-    buffer = memoryview(bytearray())
 
 
 _thread: Final = _Thread()
@@ -47,14 +47,15 @@ def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> byt
     """As ``File.read_at``, if the page cache has all the bytes. Otherwise raises WouldBlock."""
     if _NO_WAIT is None or size_bytes > _MAX_BYTES:
         raise WouldBlock
-    if len(_thread.buffer) < size_bytes:
-        _thread.buffer = memoryview(bytearray(size_bytes))
-    buffer = _thread.buffer[:size_bytes]
+    # Unlike a bytearray, this buffer becomes bytes without a copy.
+    data = io.BytesIO(bytes(size_bytes))
     try:
-        got = os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
+        with data.getbuffer() as buffer:
+            got = os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
     except OSError:
         # Also if the file system does not support the flag. A blocking read reports real errors.
         raise WouldBlock from None
     if got < size_bytes and byte_position + got < os.fstat(descriptor).st_size:
         raise WouldBlock
-    return bytes(buffer[:got])
+    data.truncate(got)
+    return data.getvalue()
