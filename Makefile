@@ -108,9 +108,9 @@ cluster: setup ## The tests with real processes only
 	$(PYTEST) -q tests/cluster
 
 .PHONY: compatibility
-compatibility: setup ## Run the public tests and examples of earlier releases against this code: RELEASE=0.5, SHARE=1/12, LIST=1
+compatibility: setup ## Run the tests and examples of earlier releases against this code: RELEASE=0.5, ONLY=tests/client/, SHARE=1/12, LIST=1
 	PYTHONPATH=tests $(BIN)/python -m compatibility $(if $(RELEASE),--release=$(RELEASE)) $(ONE_SHARE) $(if $(LIST),--list) \
-		-q -n $(JOBS) --dist worksteal --timeout 600 $(PYTEST_FLAGS)
+		$(if $(ONLY),--only='$(ONLY)') -q -n $(JOBS) --dist worksteal --timeout 600 $(PYTEST_FLAGS)
 
 .PHONY: comparison
 comparison: setup ## Run Kafka clients against a real Kafka and against quorumlog, and compare what they see

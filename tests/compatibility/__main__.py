@@ -1,4 +1,4 @@
-"""Runs the public tests of earlier releases against the present code: ``make compatibility``.
+"""Runs the tests of earlier releases against the present code: ``make compatibility``.
 
 Further arguments go to pytest.
 """
@@ -9,111 +9,123 @@ import os
 import subprocess
 import sys
 import tempfile
-import tomllib
 from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from compatibility.lists import Exclusions, edits, exclusions, expected_failures
 from compatibility.plugin import CHECKS, Plan
-from compatibility.public_names import PublicNames
-from compatibility.selection import Selection
-from compatibility.tree import ROOT, convert
+from compatibility.product import Names, Source, public_paths
+from compatibility.selection import REMOVED, RUNS, Selection
+from compatibility.suite import Suite
+from compatibility.tree import ROOT, convert, edit, shared_files
 from support.shares import Share
 from upgrade.release import RELEASES, extract_source
 
-COMMITS: Final = {
-    f"{major}.{minor}": commit
-    for (major, minor), commit in reversed(RELEASES.items())
-    if (major, minor) >= (0, 4)
-}
+COMMITS: Final = {f"{major}.{minor}": it for (major, minor), it in reversed(RELEASES.items())}
 """The newest first. A test that several releases have runs with the newest of them."""
 
-_REPEATED: Final = "the same in a later release"
-_LISTS: Final = tomllib.loads(Path(__file__).with_name("expected_failures.toml").read_text("utf-8"))
-
-
-class Planner:
-    """Plans the releases from the newest to the oldest, and remembers their tests."""
-
-    def __init__(self, share: Share) -> None:
-        self._share = share
-        self._fingerprints: set[bytes] = set()
-        self._pages: dict[str, list[str]] = {}
-
-    def prepare(self, release: str, tree: Path) -> tuple[Plan, dict[str, str]]:
-        """Convert the files of a release. Also returns the reason for each omitted test."""
-        selection = Selection(tree, PublicNames(release, tree))
-        selected, omitted = {}, {}
-        for name, test in selection.tests():
-            if isinstance(test, str):
-                omitted[name] = test
-            elif name in _LISTS["races"]:
-                omitted[name] = f"depends on a race: {_LISTS['races'][name]}"
-            elif (fingerprint := selection.fingerprint(test)) in self._fingerprints:
-                omitted[name] = _REPEATED
-            else:
-                selected[name] = fingerprint
-        pages = selection.pages
-        plan = Plan(
-            product=str(ROOT / "src" / "quorumlog"),
-            tests=list(selected),
-            repeated_pages=[page for page in pages if pages[page] == self._pages.get(page)],
-            expected_failures=_expected_failures()[release],
-            share=f"{self._share.number}/{self._share.count}",
-        )
-        self._fingerprints.update(selected.values())
-        self._pages = pages
-        convert(selection)
-        plan.write(tree)
-        return plan, omitted
+MAX_LOST_TESTS: Final = 30
+"""The most tests of a release that one removed internal name may keep from running."""
 
 
 def main() -> int:
     parser = argparse.ArgumentParser("compatibility", description=__doc__, allow_abbrev=False)
-    parser.add_argument("--release", choices=COMMITS, help="Run only the part of this release.")
+    parser.add_argument("--release", choices=COMMITS, help="Run only the tests of this release.")
+    parser.add_argument("--only", default="", help="Run only the tests whose id begins with this.")
     parser.add_argument("--share", type=Share.parse, default="1/1", metavar="K/N")
     parser.add_argument("--list", action="store_true", help="Only print the verdict on each test.")
     options, flags = parser.parse_known_args()
     gc.disable()  # collections would take as long as parsing the tests
-    (ROOT / ".cache").mkdir(exist_ok=True)
-    planner, has_failed = Planner(options.share), False
-    for release, commit in COMMITS.items():
-        with tempfile.TemporaryDirectory(prefix=f"quorumlog-{release}-") as directory:
-            try:
-                extract_source(commit, Path(directory))
-            except subprocess.CalledProcessError:
-                sys.exit(f"the git history lacks release {release}: use a complete clone")
-            plan, omitted = planner.prepare(release, Path(directory))
+    failed, found = [], 0
+    with tempfile.TemporaryDirectory(prefix="quorumlog-") as directory:
+        for selection in _selections(Path(directory)):
+            release = selection.title
             if options.release not in (None, release):
                 continue
-            _print_counts(release, plan, omitted)
-            if options.list:
-                for name, verdict in (dict.fromkeys(plan.tests, "selected") | omitted).items():
-                    print(f"{release} {name}  {verdict}")
-            else:
-                has_failed |= not _passes(Path(directory), plan, flags)
-        if release == options.release:
-            break
-    return int(has_failed)
+            plan, verdicts = _plan(selection, options.only, options.share)
+            found += len(verdicts)
+            _print_verdicts(release, verdicts, options.list)
+            has_passed = options.list or _passes(selection, plan, flags)
+            if not (loses_few_tests(verdicts) and has_passed):
+                failed.append(release)
+            if release == options.release:
+                break
+    if not found:
+        sys.exit(f"no test id begins with {options.only!r}: give a path such as tests/client/")
+    if failed:
+        sys.exit(f"failed releases: {', '.join(failed)}")
+    return 0
 
 
-def _expected_failures() -> dict[str, dict[str, dict[str, str]]]:
-    by_release: dict[str, dict[str, dict[str, str]]] = {release: {} for release in COMMITS}
-    for entry in _LISTS["failure"]:
-        for test, error in entry["tests"].items():
-            release, _, name = test.partition(" ")
-            by_release[release][name] = {"error": error, "reason": entry["reason"]}
-    return by_release
+def loses_few_tests(verdicts: dict[str, str]) -> bool:
+    lost = Counter(each for each in verdicts.values() if each.startswith(REMOVED))
+    excessive = {verdict: count for verdict, count in lost.items() if count > MAX_LOST_TESTS}
+    for verdict, count in excessive.items():
+        print(
+            f"error: {count} tests {verdict}. Give its successor in "
+            "tests/compatibility/edits.toml, or add the helper that uses it to SHARED in tree.py."
+        )
+    return not excessive
 
 
-def _print_counts(release: str, plan: Plan, omitted: dict[str, str]) -> None:
-    print(f"Release {release}: {len(plan.tests)} test functions selected, {len(omitted)} omitted")
-    for reason, count in Counter(each.partition(":")[0] for each in omitted.values()).most_common():
-        print(f"{count:6}  {reason}", flush=True)
+def _selections(directory: Path) -> Iterator[Selection]:
+    shared, present = shared_files(), Source(ROOT)
+    names = Names(present, present, set())
+    later = [Selection("the present suite", Suite(ROOT, shared), names, Exclusions())]
+    for release, commit in COMMITS.items():
+        tree = directory / release
+        try:
+            extract_source(commit, tree)
+        except subprocess.CalledProcessError:
+            sys.exit(f"the git history lacks release {release}: use a complete clone")
+        names = Names(Source(tree), present, public_paths(release, tree))
+        edit(tree, edits(release))
+        convert(tree, shared)
+        selection = Selection(release, Suite(tree, shared), names, exclusions(release), later)
+        yield selection
+        later = [*later, selection]
 
 
-def _passes(tree: Path, plan: Plan, flags: list[str]) -> bool:
-    files = plan.files()
+def _plan(selection: Selection, only: str, share: Share) -> tuple[Plan, dict[str, str]]:
+    """Also returns the verdict on each test in the files of the share."""
+    suite, failures = selection.suite, expected_failures(selection.title)
+    plan = Plan(
+        product=str(ROOT / "src" / "quorumlog"),
+        tests=[],
+        repeated_pages=[
+            page
+            for page, blocks in suite.pages.items()
+            if any(blocks == other.suite.pages.get(page) for other in selection.later)
+        ],
+        expected_failures={test: it for test, it in failures.items() if test.startswith(only)},
+        share=f"{share.number}/{share.count}",
+    )
+    tests = [test for test in suite.tests if test.startswith(only) and plan.needs_file_of(test)]
+    verdicts = {test: verdict for test in tests if (verdict := selection.verdict(test))}
+    return replace(plan, tests=[test for test in verdicts if verdicts[test] == RUNS]), verdicts
+
+
+def _print_verdicts(release: str, verdicts: dict[str, str], each_test: bool) -> None:
+    counts = Counter(each.partition(":")[0] for each in verdicts.values())
+    print(f"Release {release}: {counts.pop(RUNS, 0)} of {len(verdicts)} test functions run")
+    for reason, count in counts.most_common():
+        print(f"{count:6} {reason}")
+    if each_test:
+        for test, verdict in verdicts.items():
+            print(f"{release} {test}  {verdict}")
+    sys.stdout.flush()
+
+
+def _passes(selection: Selection, plan: Plan, flags: list[str]) -> bool:
+    if not plan.tests and not any(map(plan.is_in_share, plan.expected_failures)):
+        return True
+    tree = selection.suite.tree
+    selection.rewrite(plan.tests)
+    plan.write(tree)
+    files = sorted({test.partition("::")[0] for test in plan.tests})
     command = [sys.executable, "-m", "pytest", "-p", "compatibility.plugin", *flags, CHECKS, *files]
     # With the present tests in its path, a process could import a helper of the wrong release.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}

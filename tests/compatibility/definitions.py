@@ -3,13 +3,15 @@
 import ast
 import re
 from collections import defaultdict
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _IMPORTS = (ast.Import, ast.ImportFrom)
+_DURATION = re.compile(r"^(@|pytestmark = )pytest\.mark\.(cluster|long|slow)$", re.MULTILINE)
+_parse = cache(ast.parse)  # many files are the same in several releases
 
 
 @dataclass
@@ -42,9 +44,11 @@ class Definition:
     def _decorators(self) -> str:
         return " ".join(map(ast.unparse, getattr(self.node, "decorator_list", ())))
 
-    @property
+    @cached_property
     def is_test(self) -> bool:
-        return getattr(self.node, "name", "").startswith(("test_", "Test")) and not self.is_fixture
+        is_named_so = any(name.startswith(("test_", "Test")) for name in self.names)
+        is_collected = self.module.path.name.startswith("test_") and not self.imported
+        return is_named_so and is_collected and not self.is_fixture
 
     @cached_property
     def is_fixture(self) -> bool:
@@ -57,8 +61,13 @@ class Definition:
         return is_call or "pytestmark" in self.names or "autouse=True" in self._decorators
 
     @cached_property
-    def text(self) -> str:
-        return "\n".join(self.module.lines[_lines_of(self.node)])
+    def code(self) -> str:
+        """Equal for definitions that do the same. It ignores layout, comments, docstrings, the
+        module of an imported name, and the name and duration marker of a test."""
+        if self.imported:
+            return f"{self.imported.rpartition('.')[2]} as {self.names[0]}"
+        text = _DURATION.sub("", "\n".join(self.module.lines[_lines_of(self.node)]))
+        return _normalized(text.replace(self.names[0], "test", 1) if self.is_test else text)
 
     @cached_property
     def references(self) -> References:
@@ -97,28 +106,61 @@ class Module:
         source = path.read_text("utf-8")
         self.lines = source.split("\n")
         self.definitions = [
-            Definition(self, part) for node in ast.parse(source).body for part in _split(node)
+            Definition(self, part) for node in _parse(source).body for part in _split(node)
         ]
         self.by_name: defaultdict[str, list[Definition]] = defaultdict(list)
+        self.changes: defaultdict[str, list[Definition]] = defaultdict(list)
+        """Statements such as ``CASES["a"] = 1``, by the name whose value they change."""
         for definition in self.definitions:
             for name in definition.names:
                 self.by_name[name].append(definition)
+            if changed := re.match(r"(\w+)[.\[]", self.lines[definition.node.lineno - 1]):
+                self.changes[changed[1]].append(definition)
 
-    def rewritten(self, omitted: Container[Definition], new_paths: dict[str, str]) -> str:
-        """Return the source without some definitions. The others keep their line numbers."""
+    def rewritten(self, kept: list[Definition], locate: Callable[[str], str | None]) -> str:
+        """Return the source with only these definitions, at their line numbers, and with the
+        present paths of what it imports or patches."""
         lines = [""] * len(self.lines)
-        for each in self.definitions:
-            if each in omitted:
-                continue
+        for each in kept:
             span = _lines_of(each.node)
-            if each.imported in new_paths:
-                package, _, name = new_paths[each.imported].rpartition(".")
-                lines[span.start] += f"from {package} import {name} as {each.names[0]}; "
-            elif each.imported:
+            if not each.imported:
+                lines[span] = [_with_present_paths(line, locate) for line in self.lines[span]]
+            elif locate(each.imported) == each.imported:
                 lines[span.start] += f"{ast.unparse(each.node)}; "
             else:
-                lines[span] = self.lines[span]
+                lines[span.start] += f"{_import(locate(each.imported), each.names[0])}; "
         return "\n".join(lines)
+
+
+def _with_present_paths(line: str, locate: Callable[[str], str | None]) -> str:
+    """For imports in functions and in the texts of programs, and for the targets of patches."""
+
+    def imports(match: re.Match[str]) -> str:
+        paths = {name: f"{match[1]}.{name}" for name in match[2].split(", ")}
+        if all(locate(path) in (path, None) for path in paths.values()):
+            return match[0]
+        return "; ".join(_import(locate(path) or path, name) for name, path in paths.items())
+
+    if "quorumlog." not in line:
+        return line
+    line = re.sub(r"from (quorumlog[\w.]+) import (\w+(?:, \w+)*)", imports, line)
+    return re.sub(r'(?<=setattr\(")quorumlog[\w.]+', lambda it: locate(it[0]) or it[0], line)
+
+
+def _import(path: str, alias: str) -> str:
+    package, _, name = path.rpartition(".")
+    return f"from {package} import {name}" + ("" if name == alias else f" as {alias}")
+
+
+@cache
+def _normalized(text: str) -> str:
+    tree = ast.parse(text)
+    waiting = [tree]
+    for node in waiting:
+        if ast.get_docstring(node, clean=False) is not None:
+            del node.body[0]
+        waiting += (each for each in node.body if isinstance(each, (*_FUNCTIONS, ast.ClassDef)))
+    return ast.unparse(tree)
 
 
 def _split(node: ast.stmt) -> list[ast.stmt]:

@@ -22,20 +22,20 @@ class Plan:
     tests: list[str]
     """The ids of the test functions to run."""
     repeated_pages: list[str]
-    """Pages whose examples run with a later release."""
+    """Pages whose examples run with a later release, or in the present suite."""
     expected_failures: dict[str, dict[str, str]]
     """The ``error`` and the ``reason``, by the id of a test function or of one of its cases."""
     share: str
 
-    def files(self) -> list[str]:
-        """The files that have tests of the share."""
-        files = {test.partition("::")[0] for test in self.tests}
-        return sorted(it for it in files if it.startswith(_BY_CASE) or self.is_in_share(it))
+    def needs_file_of(self, test: str) -> bool:
+        return test.startswith(_BY_CASE) or self.is_in_share(test)
 
     def is_in_share(self, test: str) -> bool:
         from support.shares import Share  # conftest.py must be the first to import its plugins
 
-        unit = test if test.startswith(_BY_CASE) else test.partition("::")[0]
+        # By its name, a file has the same share in all releases, so a share parses few files.
+        file = test.partition("::")[0].rpartition("/")[2]
+        unit = test if test.startswith(_BY_CASE) else file
         # With the prefix, no test is in every share.
         return Share.parse(self.share).includes(f"released {unit}")
 
@@ -52,6 +52,8 @@ _HAS_FAILED: Final = pytest.StashKey[bool]()
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[PLAN] = Plan(**json.loads((config.rootpath / _FILE).read_text("utf-8")))
+    # An expected failure leaves things open, whose finalizers would fail an arbitrary later test.
+    config.addinivalue_line("filterwarnings", "ignore::pytest.PytestUnraisableExceptionWarning")
 
 
 # First, so that -k and -m do not make tests look as if they did not exist.

@@ -1,37 +1,53 @@
-"""Turns the files of a release into a tree with its public tests and the present product."""
+"""Puts the present product, and the helpers that are built from its internals, into a release."""
 
+import re
 import shutil
 from pathlib import Path
 from typing import Final
 
 from compatibility.definitions import Module
-from compatibility.selection import FIXTURES, Selection, module_of, python_files
+from compatibility.suite import python_files, split_path
 
 ROOT: Final = Path(__file__).parents[2]
 _PRODUCT: Final = ("src", "api", "log", "replication", "discovery")
 
+SHARED: Final = (
+    "conftest",
+    "arrow.conftest",
+    "coordination.conftest",
+    "projections.conftest",
+    "sim.clock",
+    "sim.disk",
+    "sim.kafka.ports",
+    "sim.loop",
+    "sim.process",
+    "support.both_loops",
+    "support.certificates",
+    "support.command_line",
+    "support.command_server",
+    "support.coordinators",
+    "support.dev",
+    "support.file_reading",
+    "support.forked_command",
+    "support.hooked_cluster",
+    "support.http_calls",
+    "support.journal_nodes",
+    "support.kafka_wire",
+    "support.local_nodes",
+    "support.sample_errors",
+    "support.shared_directories",
+    "support.table_logs",
+    "support.transactional_logs",
+    "support.virtual_time",
+)
+"""These modules start nodes, servers and event loops, or carry calls to them. They change with the
+internals, so all releases get the present ones."""
 
-def convert(selection: Selection) -> None:
-    tree = selection.tree
-    # The product of the release is deleted, so that no process can import it.
-    for name in _PRODUCT:
-        shutil.rmtree(tree / name)
-    for name in (*_PRODUCT, ".cache", ".venv"):
-        (tree / name).symlink_to(ROOT / name)
-    for module in selection.modules.values():
-        if module.path.is_relative_to(tree / "tests"):
-            source = module.rewritten(selection.obstacles, selection.new_paths)
-            module.path.write_text(source, "utf-8")
-    for file in (ROOT / "pyproject.toml", *_present_fixtures()):
-        target = tree / file.relative_to(ROOT)
-        target.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(file, target)
 
-
-def _present_fixtures() -> list[Path]:
-    """Return the files of ``FIXTURES`` and of the plugins, and all that they import."""
+def shared_files() -> dict[str, Path]:
+    """Return the files of ``SHARED`` and of the plugins, and all that they import."""
     files = python_files(ROOT / "tests")
-    names = [*FIXTURES, "compatibility.checks", "compatibility.entry_points"]
+    names = [*SHARED, "compatibility.checks"]
     names += [
         name
         for name, path in files.items()
@@ -39,6 +55,30 @@ def _present_fixtures() -> list[Path]:
     ]
     for name in names:
         for definition in Module(name, files[name]).definitions:
-            imported = {module_of(path, files) for path in definition.references.imports}
+            imported = {split_path(path, files)[0] for path in definition.references.imports}
             names += imported - {"", *names}
-    return [files[name] for name in names]
+    return {name: files[name] for name in names}
+
+
+def edit(tree: Path, edits: list[tuple[str, dict[str, str]]]) -> None:
+    for file in tree.glob("tests/**/*.py"):
+        name = file.relative_to(tree).as_posix()
+        for start, replacements in edits:
+            if name.startswith(start):
+                text = file.read_text("utf-8")
+                for pattern, replacement in replacements.items():
+                    text = re.sub(pattern, replacement, text)
+                file.write_text(text, "utf-8")
+
+
+def convert(tree: Path, shared: dict[str, Path]) -> None:
+    # The product of the release is deleted, so that no process can import it.
+    for name in _PRODUCT:
+        shutil.rmtree(tree / name)
+    (ROOT / ".cache").mkdir(exist_ok=True)
+    for name in (*_PRODUCT, ".cache", ".venv"):
+        (tree / name).symlink_to(ROOT / name)
+    for file in (ROOT / "pyproject.toml", *shared.values()):
+        target = tree / file.relative_to(ROOT)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(file, target)

@@ -1,22 +1,35 @@
-"""``make compatibility`` selects by what a test uses, and its list of failures is strict."""
+"""``make compatibility`` omits only what cannot run or runs elsewhere, and its lists are strict."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
 
 import pytest
 
+from compatibility.__main__ import MAX_LOST_TESTS, loses_few_tests
+from compatibility.lists import Exclusions, exclusions
 from compatibility.plugin import CHECKS, Plan
-from compatibility.selection import Selection
-from compatibility.tree import ROOT
+from compatibility.product import Names, Source
+from compatibility.selection import REMOVED, RUNS, Selection
+from compatibility.suite import Suite
+from compatibility.tree import ROOT, edit
 
+PRODUCT = {
+    "../src/quorumlog/__init__.py": "",
+    "../src/quorumlog/inner.py": "a._nodes, a._long_gone",
+}
+PUBLIC = {"quorumlog.connect", "quorumlog.Promised", "quorumlog.inner.Producer"}
 HELPERS = """
 import quorumlog
-from quorumlog.inner import secret
+from quorumlog.inner import long_gone
 
-def public(): quorumlog.connect()
-def internal(): secret()
+CASES = {}
+CASES["a"] = 1
+
+def public(): quorumlog.connect(CASES)
+def internal(): long_gone()
 """
 CONFTEST = """
 import pytest
@@ -24,75 +37,149 @@ from support.helpers import internal
 
 @pytest.fixture
 def patched(): internal()
+
+@pytest.fixture
+def shop(engine): pass
 """
-
-
-class Names:
-    def __init__(self):
-        self.aliases = {"quorumlog.inner.Client": "quorumlog.Client"}
-
-    def is_internal(self, path):
-        return path.startswith("quorumlog.inner")
+TEST = "tests/a/test_a.py::test_a"
+WITH_HELPER = "from support.helpers import internal, public\ndef test_a(): public()"
 
 
 def write(tree, files):
     for name, text in files.items():
-        path = tree / "tests" / name
+        path = (tree / "tests" / name).resolve()
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, "utf-8")
 
 
-def select(tree, source, helpers=HELPERS):
-    write(tree, {"support/helpers.py": helpers, "a/conftest.py": CONFTEST, "a/test_a.py": source})
-    selection = Selection(tree, Names())
-    [(_, verdict)] = selection.tests()
-    return selection, verdict
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """Makes a release with one test file, to be run against the real product."""
+    present = Source(ROOT)
+
+    def make(source, helpers=HELPERS, later=(), excluded=None):
+        tree = tmp_path_factory.mktemp("release")
+        files = {"support/helpers.py": helpers, "a/conftest.py": CONFTEST, "a/test_a.py": source}
+        write(tree, PRODUCT | files)
+        names = Names(Source(tree), present, PUBLIC)
+        return Selection("9.9", Suite(tree, ()), names, Exclusions(excluded or {}), later)
+
+    return make
+
+
+def run(selection):
+    assert selection.verdict(TEST) == RUNS
+    selection.rewrite([TEST])
+    test = runpy.run_path(selection.suite.tree / "tests/a/test_a.py")["test_a"]
+    test()
+    return test
 
 
 @pytest.mark.parametrize(
-    ("source", "reason"),
+    "source",
     [
-        ("from support.helpers import internal\ndef test_a(): internal()", "internal names"),
-        ("from support import helpers\ndef test_a(): helpers.internal()", "internal names"),
-        ("import quorumlog\ndef test_a(): quorumlog.inner.secret()", "internal names"),
-        ("pytestmark = usefixtures('patched')\ndef test_a(): pass", "internal names"),
-        ("def test_a(patched): pass", "internal names"),
-        ("def test_a(): exec('from quorumlog.inner import secret')", "internal names"),
-        ("def test_a(): run('-m', 'support.helpers')", "internal names"),
-        ("def test_a(client): client._nodes", "internal attributes"),
-        ("def test_a(client): setattr(client, '_nodes', 1)", "internal attributes"),
-        ("def test_a(node): node.broker", "internal attributes"),
-        ("from sim.disk import SimDisk\ndef test_a(): SimDisk()", "the simulators"),
+        "from support.helpers import internal\ndef test_a(): internal()",
+        "from support import helpers\ndef test_a(): helpers.internal()",
+        "import quorumlog\ndef test_a(): quorumlog.inner.long_gone()",
+        "pytestmark = usefixtures('patched')\ndef test_a(): pass",
+        "def test_a(patched): pass",
+        "@pytest.fixture\ndef engine(patched): pass\ndef test_a(shop): pass",
+        "def test_a(): exec('from quorumlog.inner import long_gone')",
+        "def test_a(): run('-m', 'support.helpers')",
+        "def test_a(client): client._long_gone",
+        "def test_a(client): setattr(client, '_long_gone', 1)",
     ],
 )
-def test_a_test_that_uses_something_internal_is_omitted(tmp_path, source, reason):
-    _, verdict = select(tmp_path, source)
-    assert verdict.startswith(reason)
+def test_a_test_that_reaches_a_removed_internal_name_is_omitted(release, source):
+    assert release(source).verdict(TEST).startswith(REMOVED)
 
 
-def test_a_public_test_loses_its_internal_neighbours_and_keeps_its_line(tmp_path):
-    source = "from quorumlog.inner import Client, secret\nA = secret()\ndef test_a(): Client()"
-    selection, test = select(tmp_path, source)
-    rewritten = test.module.rewritten(selection.obstacles, selection.new_paths)
-    assert rewritten == "from quorumlog import Client as Client; \n\ndef test_a(): Client()"
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def test_a(client): client._nodes",
+        "def test_a(library): library._never_in_quorumlog",
+        "def test_a(node): node.broker",
+        WITH_HELPER,
+    ],
+)
+def test_private_names_that_exist_and_unused_helpers_omit_nothing(release, source):
+    assert release(source).verdict(TEST) == RUNS
 
 
-def test_two_tests_are_the_same_if_all_that_they_use_is(tmp_path):
-    def fingerprint(helpers):
-        source = "from support.helpers import internal, public\ndef test_a(): public()"
-        selection, test = select(tmp_path, source, helpers)
-        return selection.fingerprint(test)
+def test_a_test_follows_moved_names_and_keeps_its_line(release):
+    source = """from quorumlog.inner import LogConfig, long_gone
+UNUSED = long_gone()
+def test_a():
+    from quorumlog.inner import RaftConfig
+    LogConfig(), RaftConfig()
+"""
+    assert run(release(source)).__code__.co_firstlineno == 3
 
-    assert fingerprint(HELPERS) == fingerprint(HELPERS.replace("secret()", "secret(1)"))
-    assert fingerprint(HELPERS) != fingerprint(HELPERS.replace("connect()", "connect(1)"))
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "quorumlog import Promised",
+        "quorumlog.inner import Promised",
+        "quorumlog.inner import Producer",
+    ],
+)
+def test_a_missing_public_name_fails(release, line):
+    """The last one exists in another module, from which a later release imports it."""
+    later = release("from quorumlog import Producer as name\ndef test_a(): name")
+    with pytest.raises(ImportError):
+        run(release(f"from {line} as name\ndef test_a(): name", later=[later]))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_same"),
+    [
+        ("long_gone()", "long_gone(1)", True),
+        ("def test_a():", '@pytest.mark.long\ndef test_b():\n "Why."  # how\n', True),
+        ("def test_a():", "@pytest.mark.skip\ndef test_a():", False),
+        (": public()", ": public(1)", False),
+        ("connect(CASES)", "connect(*CASES)", False),
+        ('["a"] = 1', '["a"] = 2', False),
+    ],
+)
+def test_a_test_runs_once_if_all_that_it_reaches_is_the_same(release, old, new, is_same):
+    later = release(WITH_HELPER.replace(old, new), HELPERS.replace(old, new))
+    verdict = release(WITH_HELPER, later=[later]).verdict(TEST)
+    assert verdict.startswith("are the same in 9.9" if is_same else RUNS)
+
+
+def test_a_test_runs_if_its_later_copy_is_excluded(release):
+    later = release(WITH_HELPER, excluded={"tests/a/": "why"})
+    assert later.verdict(TEST) == "why"
+    assert release(WITH_HELPER, later=[later]).verdict(TEST) == RUNS
+
+
+def test_exclusions_have_exceptions_and_releases():
+    assert exclusions("0.3").of_test("tests/log/test_scan.py::test_a")
+    assert not exclusions("0.3").of_test("tests/log/test_embedded.py::test_a")
+    assert exclusions("0.2").of_helper("support.fake_broker.FakeBroker")
+    assert not exclusions("0.3").of_helper("support.fake_broker.FakeBroker")
+
+
+def test_an_edit_changes_only_its_files(tmp_path):
+    write(tmp_path, {"a/x.py": "old(1)", "b/x.py": "old(1)"})
+    edit(tmp_path, [("tests/a/", {r"\bold\b": "new"})])
+    assert [it.read_text() for it in sorted(tmp_path.rglob("x.py"))] == ["new(1)", "old(1)"]
+
+
+def test_one_removed_name_must_not_omit_many_tests():
+    verdicts = dict.fromkeys(range(MAX_LOST_TESTS), f"{REMOVED}: a")
+    assert loses_few_tests(verdicts | {"last": f"{REMOVED}: b"})
+    assert not loses_few_tests(verdicts | {"last": f"{REMOVED}: a"})
 
 
 def test_each_test_is_in_one_share():
     tests = [f"tests/{it}/test_{n}.py::test_a" for it in ("docs", "kafka") for n in range(9)]
     plans = [Plan("", tests, [], {}, f"{number}/3") for number in (1, 2, 3)]
     for test in tests:
-        [plan] = [each for each in plans if each.is_in_share(test)]
-        assert test.partition("::")[0] in plan.files()
+        [plan] = [each for each in plans if each.is_in_share(f"{test}[case]")]
+        assert plan.needs_file_of(test)
 
 
 @pytest.mark.long
