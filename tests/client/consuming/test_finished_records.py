@@ -244,7 +244,7 @@ async def test_an_asyncio_job_that_takes_the_values_of_one_batch_advances(client
 
 def test_a_bare_close_after_unseen_values_warns_and_commits_the_batch(client):
     consumer = group(client)
-    marshal.dumps(consumer.next_batch().values())
+    b"".join(consumer.next_batch().values())
     with pytest.warns(DeprecationWarning, match="has skipped are lost"):
         consumer.close()
     assert committed(client) == 5

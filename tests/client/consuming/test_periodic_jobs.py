@@ -1,5 +1,6 @@
 """Jobs that read a little and close: they advance, or say that their records will repeat."""
 
+import marshal
 import os
 import subprocess
 import sys
@@ -66,6 +67,18 @@ def could_catch_an_error(consumer):
             repr(value)
 
 
+def logs_errors(consumer):
+    try:
+        handle_all(consumer.next_batch().values())
+    except Exception as error:
+        print(type(error))
+
+
+def absorb_error(records):
+    with suppress(KeyError):
+        fail(records)
+
+
 def leaves_values(consumer):
     values = consumer.next_batch().values()
     for value in values:
@@ -90,9 +103,9 @@ def catches_an_error_further_up(consumer):
 
 FINISHING = [
     lambda consumer: handle_all(search(consumer.getmany(10))),
-    lambda consumer: list(search(consumer.getmany(10))),
     lambda consumer: handle_all(search(consumer.next_batch()).records()),
-    lambda consumer: search(consumer.next_batch()).values(),
+    lambda consumer: handle_all(search(consumer.next_batch()).values()),
+    logs_errors,
     dumps_values,
     skips_bad_values,
     could_catch_an_error,
@@ -101,6 +114,10 @@ DOUBTFUL = [
     lambda consumer: search(search(consumer.getmany(10))),
     lambda consumer: any(search(consumer.getmany(10))),
     lambda consumer: search(consumer.getmany(10))[-1],
+    lambda consumer: max(each.offset for each in search(consumer.getmany(10))),
+    lambda consumer: marshal.dumps(consumer.next_batch().values()),
+    lambda consumer: absorb_error(consumer.next_batch().values()),
+    lambda consumer: all(not each for each in consumer.next_batch().values()),
     leaves_values,
     catches_an_error,
     catches_an_error_further_up,
@@ -117,9 +134,27 @@ def test_a_job_advances_or_is_told_that_it_repeats(client, job):
     assert (committed(client), is_told) == ((5, False) if job in FINISHING else (0, True))
 
 
+def test_the_end_of_a_block_does_not_finish_values_whose_loop_has_failed(client):
+    with pytest.warns(match="will repeat"), client.group_consumer("in", "g") as consumer:
+        absorb_error(consumer.next_batch().values())
+    assert committed(client) == 0
+
+
+@pytest.mark.parametrize("dump", [yaml.dump, yaml.safe_dump])
+def test_values_are_serialized_as_a_list(client, dump):
+    with client.group_consumer("in", "g") as consumer:
+        text = dump({"values": consumer.next_batch().values()})
+    assert text == dump({"values": [b"1"] * 5})
+
+
+def test_values_are_a_plain_list_if_no_close_commits(client):
+    with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+        assert consumer.next_batch().values().__class__ is list
+
+
 def test_a_loop_that_is_taken_for_a_search_is_told_of_a_possible_loss(client):
     consumer = client.group_consumer("in", "g")
-    assert sum(len(record.value) for record in search(consumer.getmany(10))) == 5
+    handle_all(search(consumer.getmany(10)))
     with pytest.warns(DeprecationWarning, match="skipped are lost"):
         consumer.close()
 

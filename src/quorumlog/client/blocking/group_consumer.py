@@ -130,8 +130,7 @@ class SyncGroupConsumer(Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch can also be in doubt after ``values()``, whose plain list shows no loops. A warning
-        then says that it will repeat.
+        A batch can also be in doubt if no loop has read its ``values()``. A warning then says so.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """

@@ -11,15 +11,13 @@ interpreter where that fails, every close is in doubt.
 """
 
 import asyncio
-import dis
 import inspect
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial
-from itertools import pairwise
 from opcode import opname
 from operator import attrgetter, length_hint
 from types import CodeType, FrameType
@@ -41,13 +39,8 @@ _BEFORE_LOOP: Final = frozenset(
 _LOOP: Final = frozenset({"FOR_ITER", "GET_ANEXT"})
 _LEAVE_LOOP: Final = frozenset({"POP_TOP", "POP_ITER", "END_FOR", "END_ASYNC_FOR"})
 """They drop the iterator at ``break``, at ``return`` and at the end."""
-_AFTER_CALL: Final = frozenset({"CACHE", "EXTENDED_ARG"})
-_RETURN: Final = frozenset({"RETURN_VALUE", "RETURN_CONST"})
-_NO_NEXT: Final = ("JUMP_FORWARD", "JUMP_BACKWARD", "RETURN_", "RAISE_", "RERAISE")
-"""The prefixes of those that never continue with the next one."""
 
-_EMPTY_READ: Final = ("TimedOut", "Closed")
-"""A program catches these errors because ``next_batch`` raises them."""
+_YAML_MODULES: Final = ("yaml.representer", "ruamel.yaml.representer")
 
 
 class Ending(NamedTuple):
@@ -85,15 +78,20 @@ UNFINISHED: Final = Ending(is_interrupted=True, has_finished=False, is_guess=Fal
 class Handling:
     """What a consumer knows about the code that handles its records."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, may_commit: bool = True) -> None:
+        """``may_commit``: a close can commit, by itself or in a callback."""
+        self._may_commit = may_commit
         self._reader: object = None
         self._outer_error: BaseException | None = None
         """The exception that the program was handling during its last read."""
         self._loops: list[_Loop] = []
         self.batch_count = 0
-        self._values_calls: list[_Call] | None = None
-        """Not None if ``values`` has returned a plain list since the last read, whose loops are not
-        seen. For the first batch, it has the calls that led there."""
+        self._has_plain_values = False
+        """``values`` has returned a plain list since the last read, whose loops are not seen."""
+        self._has_unseen_values = False
+        """It has returned any list, and no ``for`` statement has read one since."""
+        self._values_rest: object = ()
+        """What the last other iteration over such a list has not reached."""
         self._values_batch: int | None = None
         """``batch_count`` at the last call of ``values``."""
         self._has_block_finished = False
@@ -101,7 +99,7 @@ class Handling:
     def note_read(self, reader: object) -> None:
         """The task or thread ``reader`` asks for more records, so it has finished the others."""
         self._reader = reader
-        self._values_calls = None
+        self._has_plain_values = self._has_unseen_values = False
         if (feed := current_feed.get()) is not None:
             feed.note_input()
         self._outer_error = sys.exception()
@@ -121,23 +119,22 @@ class Handling:
         return records
 
     def values_list(self, values: list[T], source: object) -> list[T]:
-        """Return the result for ``values``, which must call this directly. Serializers such as
-        PyYAML refuse a subclass of list, so only a ``for`` statement gets one."""
+        """Return the result for ``values``, which must call this directly."""
         self._values_batch = self.batch_count
+        self._has_unseen_values, self._values_rest = True, ()
         frame = sys._getframe(1).f_back
-        if frame is not None and _loops_over_result(frame):
-            watched = _WatchedValues(values)
-            watched.watch(self, source)
-            return watched
-        self.note_pass(source, ())
-        if self.batch_count == 1:
-            self._values_calls = self._values_calls or _calls(frame)
-        else:
-            self._values_calls = []
-        return values
+        if not self._may_commit or frame is None or _needs_plain_list(frame.f_code):
+            self._has_plain_values = True
+            return values
+        for name in _YAML_MODULES:
+            if (representer := getattr(sys.modules.get(name), "SafeRepresenter", None)) is not None:
+                _represent_as_list(representer)
+        watched = _WatchedValues(values)
+        watched.watch(self, source)
+        return watched
 
-    def note_pass(self, source: object, rest: Iterable[object]) -> None:
-        """The program reads ``source`` again, and has not reached ``rest``. If that becomes empty,
+    def _note_pass(self, source: object, rest: object) -> None:
+        """A loop reads ``source`` again, and has not reached ``rest``. If that becomes empty,
         the loops that it has left before were only searching."""
         for loop in self._loops:
             if loop.exit and loop.source == source and length_hint(loop.unread):
@@ -163,18 +160,21 @@ class Handling:
         is_reader = self.is_reader(caller)
         is_interrupted = self.is_interrupted(is_stopped)
         unread = [loop for loop in self._loops if length_hint(loop.unread)]
-        may_have_left = any(loop.is_over_values for loop in unread) or self._may_have_left_values()
+        has_omitted_values = self._values_batch not in (None, self.batch_count)
+        has_left_values = has_omitted_values or any(loop.is_over_values for loop in unread)
+        has_left_values |= self._has_unseen_values and length_hint(self._values_rest) > 0
         is_in_doubt = (
             is_interrupted or not _sees_loops() or any(not it.is_over_values for it in unread)
         )
         if self._has_block_finished:
-            may_lose = may_have_left
+            may_lose = has_left_values
         else:
-            # Other code may have left the list unseen. It counts, or a job that passes the values
-            # of one batch to a function would never advance. But a stop makes leaving likely.
-            may_lose = self._has_passed_values()
-            is_in_doubt |= may_have_left or (may_lose and is_stopped)
-        # A loop that was left for good looks like a search if any other pass follows it.
+            # The values of an only batch count, or a job that passes them to a database would never
+            # advance. But a stop makes it likely that the program has left some.
+            may_lose = self._has_unseen_values
+            is_in_doubt |= has_left_values or self._has_plain_values
+            is_in_doubt |= may_lose and (is_stopped or self.batch_count > 1)
+        # A loop that was left for good looks like a search if another loop follows it.
         may_lose |= any(length_hint(loop.rest) for loop in self._loops if loop not in unread)
         has_left_loop = any(
             loop.exit and (loop.rest == () or length_hint(loop.rest)) for loop in self._loops
@@ -185,27 +185,6 @@ class Handling:
             is_guess=is_commit_due and is_reader and (is_in_doubt or has_left_loop or may_lose),
             may_lose=may_lose,
         )
-
-    def _may_have_left_values(self) -> bool:
-        """Whether the program has omitted ``values`` for its last batch, or may have abandoned a
-        plain list in a function between that call and this close."""
-        if self._values_calls is None:
-            return self._values_batch not in (None, self.batch_count)
-        if self.batch_count > 1:
-            return True
-        closing = _running_offsets()
-        for call in self._values_calls:
-            if _has_shortcut(call, closing.get(call.code)):
-                return True
-            if call.code in closing:
-                return False
-        return True
-
-    def _has_passed_values(self) -> bool:
-        if not self._values_calls:
-            return False
-        call = self._values_calls[0]
-        return _passes_result_on(call, _running_offsets().get(call.code))
 
     def is_interrupted(self, is_stopped: bool) -> bool:
         """Whether the caller runs because of an exception or a signal, or after one has ended a
@@ -230,14 +209,17 @@ class Handling:
     ) -> T:
         """Return ``iterator``, or for a ``for`` statement one that notes how the loop ends. Call
         this directly from ``__iter__`` or ``__aiter__``."""
-        if source is not None:
-            if self._values_batch is not None:
-                self._values_batch = self.batch_count  # it reads this batch in another way
-            self.note_pass(source, cast("Iterable[object]", iterator))
+        if source is not None and self._values_batch is not None:
+            self._values_batch = self.batch_count  # it reads this batch in another way
         frame = sys._getframe(1).f_back
         loop_at = None if frame is None else _loop_after(frame)
         if frame is None or loop_at is None:
+            if is_over_values:
+                self._values_rest = iterator
             return iterator
+        if source is not None:
+            self._has_unseen_values = False
+            self._note_pass(source, iterator)
         watched = _LoopIterator(next_item)
         rest = iterator if length_hint(iterator) else ()  # a consumer must not refer to itself
         self._loops = [loop for loop in self._loops if not loop.is_complete][-_MAX_LOOPS:]
@@ -268,7 +250,7 @@ class _WatchedList(list[T]):
 
 
 class _WatchedValues(_WatchedList[T]):
-    """The result of ``values`` in a ``for`` statement."""
+    """The result of ``values``."""
 
     __slots__ = ()
 
@@ -350,96 +332,23 @@ def _sees_loops() -> bool:
     return any(loop.has_failed for loop in handling._loops)
 
 
-class _Call(NamedTuple):
-    """A function of the program, and the offset of the instruction that it runs."""
-
-    code: CodeType
-    at: int
-
-
-def _calls(frame: FrameType | None) -> list[_Call]:
-    """The stack from ``frame`` outwards."""
-    calls = []
-    while frame is not None:
-        calls.append(_Call(frame.f_code, frame.f_lasti))
-        frame = frame.f_back
-    return calls
+def _needs_plain_list(caller: CodeType) -> bool:
+    """Whether ``caller`` names something that refuses a subclass of list."""
+    names = set(caller.co_names)
+    imports_yaml_later = "yaml" in names and sys.modules.keys().isdisjoint(_YAML_MODULES)
+    return imports_yaml_later or bool(names & {"marshal", "xmlrpc"}) or names >= {"type", "list"}
 
 
-def _running_offsets() -> dict[CodeType, int]:
-    return dict(reversed(_calls(sys._getframe())))
-
-
-def _passes_result_on(call: _Call, close_at: int | None) -> bool:
-    """Whether the function does more with the result of ``call`` than to keep it in a local
-    variable and loop over that, up to the offset ``close_at``."""
-    store, *steps = [it for it in dis.get_instructions(call.code) if it.offset > call.at]
-    if store.opname != "STORE_FAST":
-        return True
-    for step, following in pairwise(steps):
-        if close_at is not None and call.at < close_at < step.offset:
-            break
-        names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-        if "LOAD_FAST" in step.opname and store.argval in names and following.opname != "GET_ITER":
-            return True
-    return False
-
-
-def _has_shortcut(call: _Call, close_at: int | None) -> bool:
-    """Whether the function can get from ``call`` to the offset ``close_at``, or with None to its
-    end, by leaving a ``for`` loop early or by catching an exception."""
-    code = call.code
-    is_generator = code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR)
-    if is_generator or "suppress" in code.co_names:
-        return True
-    steps = list(dis.get_instructions(code))
-    if close_at is None:
-        goals = {at for at, step in enumerate(steps) if step.opname in _RETURN}
-    else:
-        goals = {max(at for at, step in enumerate(steps) if step.offset <= close_at)}
-    later = [at for at, step in enumerate(steps) if step.offset > call.at]
-    loops = [at for at in later if steps[at].opname in _LOOP]
-    starts = [at + 1 for at in loops]
-    for at in later:
-        if steps[at].opname == "PUSH_EXC_INFO" and steps[at + 1].opname == "POP_TOP":
-            starts.append(at + 1)  # a bare `except`
-        elif steps[at].opname.endswith("_MATCH") and steps[at - 1].argval not in _EMPTY_READ:
-            starts.append(at + 2)  # after the jump to the next clause
-    for start in starts:
-        # A path that continues with the next item of an enclosing loop is no shortcut.
-        enclosing = {at for at in loops if _line_of(steps[at]) <= _line_of(steps[start])}
-        if goals & _reachable(steps, start, enclosing):
-            return True
-    return False
-
-
-def _line_of(step: dis.Instruction) -> int:
-    return 0 if step.positions is None else step.positions.lineno or 0
-
-
-def _reachable(steps: list[dis.Instruction], start: int, blocked: set[int]) -> set[int]:
-    """The indexes of the instructions that can follow ``start`` without an exception."""
-    index_of = {step.offset: at for at, step in enumerate(steps)}
-    reached: set[int] = set()
-    pending = [start]
-    while pending:
-        at = pending.pop()
-        if at in reached or at in blocked or at == len(steps):
-            continue
-        reached.add(at)
-        if steps[at].opcode in dis.hasjrel:
-            pending.append(index_of[steps[at].argval])
-        if not steps[at].opname.startswith(_NO_NEXT):
-            pending.append(at + 1)
-    return reached
-
-
-def _loops_over_result(frame: FrameType) -> bool:
-    """Whether a ``for`` statement, and nothing else, gets the result of the call in ``frame``."""
-    instructions, at = frame.f_code.co_code, frame.f_lasti + 2
-    while opname[instructions[at]] in _AFTER_CALL:
-        at += 2
-    return opname[instructions[at]] == "GET_ITER" and _loop_after(frame) is not None
+@cache
+def _represent_as_list(representer: Any) -> None:
+    """Register the result of ``values`` with a YAML library, which looks up exact types."""
+    own_table = vars(representer).get("yaml_representers", {})
+    if list in own_table:
+        representer.add_representer(
+            _WatchedValues, lambda dumper, values: dumper.represent_data(values.copy())
+        )
+    for subclass in representer.__subclasses__():
+        _represent_as_list(subclass)
 
 
 def _loop_after(frame: FrameType) -> int | None:

@@ -64,7 +64,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._opening: asyncio.Task[QuorumlogError | None] | None = None
         self._error: QuorumlogError | None = None
         self._is_open = False
-        self._handling = Handling()
+        self._handling = Handling(may_commit=commits_at_stop)
         self._has_checkpoint = has_checkpoint
         self._commits_at_stop = has_checkpoint and commits_at_stop
         """The first ``commit`` ends this: such a program may have buffered the later records."""

@@ -87,7 +87,9 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         member.close_with(self)
         self._callbacks = callbacks
         self._cursor = member.cursor
-        self._handling = Handling()
+        self._handling = Handling(
+            may_commit=self._member.commits_automatically or self._member.options.has_on_revoked
+        )
         self._pacer = Pacer()
         self._closing = asyncio.Lock()
         self._closer: object = None
@@ -128,8 +130,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         one that iterates. Then the group gets these records again. This guess is deprecated: pass
         the finished records to :meth:`commit`.
 
-        A batch can also be in doubt after ``values()``, whose plain list shows no loops. A warning
-        then says that it will repeat.
+        A batch can also be in doubt if no loop has read its ``values()``. A warning then says so.
 
         A consumer with ``on_revoked`` commits here only after that has returned.
         """
