@@ -182,3 +182,36 @@ async def test_an_input_is_unfinished_while_its_stray_has_no_leader(cluster, cli
         cluster.restart(cluster.nodes[holder])
         await working
     assert (await lag(client), await client.offset("out", 0, "latest")) == (0, 1)
+
+
+@pytest.mark.filterwarnings("ignore:records for topic 'out'")
+@pytest.mark.parametrize("kind", ["queue", "group"])
+@pytest.mark.parametrize("call", ["produce", "send"])
+@on_nodes(3)
+async def test_an_unrelated_producer_without_a_leader_stalls_no_work(cluster, client, kind, call):
+    async def report():
+        await has_begun.wait()
+        while True:
+            await getattr(producer, call)(b"")
+            await asyncio.sleep(0.2)
+
+    async def handle(record):
+        has_begun.set()
+        offsets.append(record.offset)
+        await asyncio.sleep(0.3)
+
+    has_begun, offsets = asyncio.Event(), []
+    await fill(client, "in", 1)
+    await client.create_topic("out", replicas=1)
+    [holder] = cluster.metadata.partition("out", 0).replicas
+    async with client.producer("out") as producer, reader(client, kind) as consumer:
+        await producer.send(b"")
+        cluster.crash(cluster.nodes[holder])
+        await send(client, "in", [b""] * 10)
+        reporting = asyncio.create_task(report())
+        working = asyncio.create_task(work_for(40, consumer, handle))
+        await asyncio.sleep(25)
+        assert (offsets, await lag(client)) == (list(range(10)), 0)
+        reporting.cancel()
+        cluster.restart(cluster.nodes[holder])
+        await working

@@ -9,6 +9,8 @@ second loss  All handlers pause. A producer that continues without them is *unre
              the input is finished with a warning. Otherwise it is repeated once more.
 later ones   The stray counts as an output of the handler.
 ===========  ==============================================================================
+
+The handlers also pause for a stray that is *late*, and do not wait for an unrelated one.
 """
 
 import asyncio
@@ -28,6 +30,10 @@ _DRAIN_S: Final = 60.0
 """A pause waits about this long for running handlers, which may depend on paused ones."""
 _UNRELATED_S: Final = 300.0
 """How long a failing producer counts as unrelated after it was last seen without handlers."""
+_LATE_S: Final = 5.0
+"""Longer than a failover."""
+_STALLED_S: Final = 60.0
+"""How long no handler waits for an unrelated producer whose stray was late."""
 _CHECK_S: Final = 0.05
 _MAX_ENTRIES: Final = 10_000
 
@@ -47,6 +53,8 @@ class StrayProducer(Protocol):
     _loop: asyncio.AbstractEventLoop
 
     def _send_now(self) -> "list[asyncio.Future[None]]": ...
+
+    def _has_unawaited(self) -> bool: ...
 
 
 class FailedStray(Protocol):
@@ -109,6 +117,7 @@ class Strays:
         self._unjudged: WeakSet[Watch] = WeakSet()
         self._pausing: set[Watch] = set()
         self._troubles: dict[Target, _Trouble] = {}
+        self._stalled_until_s: dict[Target, float] = {}
         self._loss_counts: dict[Hashable, int] = {}
 
     # -- for producers -------------------------------------------------------------------------
@@ -174,7 +183,7 @@ class Strays:
     async def judge(self, watch: Watch, input_id: Hashable) -> Verdict | None:
         """Wait for the strays of a watch that has ended. None: its input may be finished."""
         for producer in watch.failures:
-            await self._settle(producer)
+            await self._wait_unless_unrelated(watch, producer)
         with self._lock:
             lost = {
                 producer._target: each.error
@@ -220,11 +229,30 @@ class Strays:
                         watch.failures[producer] = deque()
                         self._unjudged.add(watch)
 
+    async def _wait_unless_unrelated(self, watch: Watch, producer: StrayProducer) -> None:
+        target = producer._target
+        if self._now_s() < self._stalled_until_s.get(target, -inf):
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LATE_S):
+                return await self._settle(producer)
+        await self._pause(watch, {target})
+        if target not in watch.unrelated:
+            return await self._settle(producer)
+        with self._lock:
+            is_known = self._now_s() < self._stalled_until_s.get(target, -inf)
+            self._stalled_until_s[target] = self._now_s() + _STALLED_S
+            _limit(self._stalled_until_s)
+        if not is_known:
+            self._warn(target)
+
     async def _settle(self, producer: StrayProducer) -> None:
         if producer not in self._producers:
             return
         if producer._loop is asyncio.get_running_loop():
-            if pending := producer._send_now():
+            # A handler that has ended does not wait in a `send`, so that call is another's.
+            pending = producer._send_now()
+            if pending and producer._has_unawaited():
                 await asyncio.wait(pending)
             return
         with suppress(RuntimeError):  # its client is closed, so each record has an outcome
@@ -260,9 +288,9 @@ class Strays:
         if not trouble.has_warned:
             trouble.has_warned = True
             warn_of_loss(
-                f"records for topic {target.topic!r} have failed. Their producer is also used "
-                "while no handler runs, so handlers finish without them: if a handler uses it in "
-                "a thread pool, call `send` there",
+                f"records for topic {target.topic!r} have failed or are late. Their producer is "
+                "also used while no handler runs, so handlers finish without them: if a handler "
+                "uses it in a thread pool, call `send` there",
                 may_raise=False,
             )
 

@@ -615,6 +615,14 @@ class Producer(KeepsFormerNames, Generic[V]):
             return []
         return [sender.send_now() for sender in self._senders.values() if not sender.empty]
 
+    def _has_unawaited(self) -> bool:
+        """Whether an unacknowledged record has no call, such as ``send``, that waits for it."""
+        return any(
+            batch.callbacks or not all(future.is_watched for future in batch.futures())
+            for sender in self._senders.values()
+            for batch in sender.queue.batches
+        )
+
     async def _settle(self, timeout_s: float | None) -> None:
         """Wait for the outcomes of the records of all earlier calls. Raises TimedOut."""
         self._services.affinity.check_loop(asyncio.get_running_loop())
