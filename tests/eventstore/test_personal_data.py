@@ -33,9 +33,10 @@ def test_forget_takes_the_value_of_the_subject_field(subject):
         store.append("a", moved(subject))
         assert store.forget(subject)
         assert store.load("a").events[0].is_erased
+        assert not store.forget(subject)
 
 
-NO_SUBJECTS = [["7"], ("7",), {"7"}, {"id": "7"}, b"7", 7.0, True, None, iter("7"), object()]
+NO_SUBJECTS = [["7"], ("7",), {"7"}, {"id": "7"}, b"7", 7.0, True, iter("7"), object()]
 
 
 def test_forget_refuses_an_object_that_names_nobody():
@@ -45,7 +46,7 @@ def test_forget_refuses_an_object_that_names_nobody():
             with pytest.raises(quorumlog.InvalidArgument, match="nothing was erased"):
                 store.forget(value)
         assert store.forget(Enum("Customer", {"ADA": 7}, type=int).ADA)
-        assert not any(map(store.forget, ["7", 7, UUID(int=7)]))
+        assert not any(map(store.forget, ["7", 7, UUID(int=7), None]))
 
 
 async def test_forget_refuses_an_object_that_names_nobody_with_asyncio():

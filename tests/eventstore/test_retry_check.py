@@ -119,9 +119,9 @@ CONSUMED = {
     "larger result": (lambda _: Line(iter([5])), lambda line: 100 - sum(line.amount)),
     "groups": (lambda _: itertools.groupby([1, 1, 2]), lambda it: [sum(g) for _, g in it]),
     "nested": (lambda _: (iter([n]) for n in (1, 2)), lambda it: list(map(sum, it))),
-    "one of many": (lambda _: (n for n in range(10, 99)), next),
+    "one of many": (lambda _: (n for n in [*range(10, 99)]), next),
     "alternating": (lambda _: iter([1, 2, 1, 3]), next),
-    "hashes": (lambda _: map(lambda n: f"{n:032}", range(99)), next),
+    "hashes": (lambda _: map(lambda n: f"{n:032}", [*range(99)]), next),
     "own class": (lambda _: Rows(list(range(99))), next),
     "bound method": (lambda _: iter(range(99)).__next__, lambda take: take()),
     "class attribute": (lambda _: type("A", (), {"rows": iter([1])}), lambda a: sum(a.rows)),
@@ -221,6 +221,20 @@ def test_an_input_that_changes_without_being_consumed_is_retried_once(store, nam
     command = [lambda state: decide(state, value)] if is_captured else [decide, value]
     assert store.aggregates(int, count, version=1).execute("a", *command).state == 3
     assert calls == [0, 1, 2]
+
+
+@pytest.mark.filterwarnings("ignore:a command is retried")
+@pytest.mark.parametrize("name", ["ids", "rotation", "lookup"])
+def test_a_source_of_changing_values_is_not_taken_for_consumed_data(store, name):
+    with ExitStack() as stack:
+        rows = cursor(stack)
+        take = {
+            "ids": (f"T{number}" for number in range(10**6)).__next__,
+            "rotation": itertools.cycle("abcdefg").__next__,
+            "lookup": lambda: rows.execute("SELECT 9 + ?", [store.conflicts]).fetchone()[0],
+        }[name]
+        counts = store.aggregates(int, count, version=1)
+        assert counts.execute("a", lambda _: NewEvent(take(), "own")).state == 3
 
 
 def test_the_last_call_of_a_decision_is_the_stored_one(store):

@@ -9,7 +9,7 @@ to the present version one step at a time.
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
 from quorumlog.codec import Codec
 from quorumlog.errors import (
@@ -131,6 +131,15 @@ class EventTypes(KeepsFormerNames):
         self._upgrades: dict[tuple[str, int], Upgrade] = {}
         self._decoders: dict[tuple[bytes, bytes, bytes], Callable[[bytes], Any]] = {}
         """The results of ``_decoder``, by the headers with the type, the codec and the version."""
+
+    def _is_subject_class(self, cls: type) -> bool:
+        """Whether a subject field is declared as ``cls``, alone or in a union."""
+        for each in self._by_name.values():
+            with suppress(NameError):  # an annotation names a local class
+                hint = get_type_hints(each.cls).get(each.subject) if each.subject else None
+                if cls is hint or cls in get_args(hint):
+                    return True
+        return False
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # The pickles of releases 0.2 and 0.3 have only some of the attributes.

@@ -413,7 +413,7 @@ class EventStore:
         remain, with their types, times and metadata: see :attr:`Event.is_erased`.
 
         Raises:
-            InvalidArgument: ``subject`` has another type, and its ``str`` names no key.
+            InvalidArgument: ``subject`` has a type that no subject field declares, and no key.
             KeyMissing: the subject keys are not those of this store.
             PermissionDenied: a rule denies this client `delete` on the topic.
         """
@@ -425,7 +425,7 @@ class EventStore:
             self._cache.forget(name)
             if self._subjects.forget(name):
                 had_key = True
-        if not had_key:
+        if not had_key and not self._types._is_subject_class(type(subject)):
             check_is_name(subject)
         return had_key
 

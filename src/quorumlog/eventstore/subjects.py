@@ -89,7 +89,7 @@ def check_is_name(subject: object) -> None:
     A subject field can have any type, so ``forget`` tries the ``str`` of any object first. But a
     list or a database row without a key is more likely a mistake than a forgotten person.
     """
-    if isinstance(subject, bool) or not isinstance(subject, str | UUID | Integral):
+    if isinstance(subject, bool) or not isinstance(subject, str | UUID | Integral | None):
         raise InvalidArgument(
             f"nothing was erased, because this {type(subject).__name__} names no subject with a "
             "key: call `forget` for each subject, with a str, UUID or int"

@@ -56,6 +56,7 @@ _CONSTANTS: Final = (*_VALUES, tzinfo, range, Enum, re.Pattern, Logger, CodeType
 _MUTABLE: Final = (dict, list, set, deque, bytearray)
 _COLLECTIONS: Final = (*_MUTABLE, tuple, frozenset)
 _COUNTERS: Final = (itertools.count, itertools.cycle)
+_RANGE_ITERATOR: Final = type(iter(range(0)))
 _WRAPPERS: Final = ("builtins", "itertools", "_collections", "_csv")
 """The modules of the iterators whose sources only the garbage collector can list."""
 
@@ -145,8 +146,7 @@ class RetryCheck:
         consumed = shrunk + [each for each in self._streams if self._is_finite(each)]
         if paths and consumed:
             self._refuse(consumed[0])
-        # Further probes would only take more items from a generator of ids.
-        may_be_used_up = not all(map(_is_running, suspects)) or _losses(self._earlier, probed)
+        may_be_used_up = not all(map(_has_more, suspects)) or _losses(self._earlier, probed)
         if may_be_used_up and _stays(paths, probed, self._probe):
             self._refuse(suspects[0])
         if skipping := shrunk + self._streams:
@@ -383,9 +383,13 @@ def _parts_of(value: Any, limit: int | None = _MAX_ITEMS) -> dict[Any, Any]:
 
 
 def _sources_of(iterator: object) -> list[object]:
+    """The iterators from which ``iterator`` takes data. Numbers for ids are no data."""
+    if type(iterator) in _COUNTERS:
+        return []
     referents = gc.get_referents(iterator)
     nested = [part for each in referents if type(each) is tuple for part in each]  # as in `zip`
-    return [each for each in referents + nested if _is_iterator(each)]
+    sources = [each for each in referents + nested if _is_iterator(each)]
+    return [each for each in sources if type(each) is not _RANGE_ITERATOR]
 
 
 def _bound_by(function: Any) -> list[object]:
@@ -469,7 +473,10 @@ def _is_stream(value: Any) -> bool:
     return _is_iterator(value) or hasattr(cls, "read") or hasattr(cls, "recv")
 
 
-def _is_running(stream: Any) -> bool:
+def _has_more(stream: Any) -> bool:
+    """Whether a stream that is not finite can still give items, so further probes show nothing."""
+    if hasattr(type(stream), "fetchone"):
+        return True
     return type(stream) is GeneratorType and stream.gi_frame is not None
 
 
