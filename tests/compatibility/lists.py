@@ -15,10 +15,14 @@ class Exclusions:
     exceptions: tuple[str, ...] = ()
 
     def of_test(self, test: str) -> str | None:
-        return None if test.startswith(self.exceptions) else _find(self.tests, test)
+        return self._find(self.tests, test)
 
     def of_helper(self, path: str) -> str | None:
-        return None if path.startswith(self.exceptions) else _find(self.helpers, path)
+        return self._find(self.helpers, path)
+
+    def _find(self, reasons: dict[str, str], name: str) -> str | None:
+        matches = filter(name.startswith, (*reasons, *self.exceptions))
+        return reasons.get(max(matches, key=len, default=""))
 
 
 def exclusions(release: str) -> Exclusions:
@@ -59,10 +63,6 @@ def _in_release(line: str, release: str) -> str | None:
         return line
     releases, _, name = line.partition(" ")
     return name if release in releases.split(",") else None
-
-
-def _find(reasons: dict[str, str], name: str) -> str | None:
-    return next((reason for start, reason in reasons.items() if name.startswith(start)), None)
 
 
 def _read(name: str) -> dict[str, Any]:

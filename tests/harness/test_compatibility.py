@@ -158,6 +158,7 @@ def test_a_test_runs_if_its_later_copy_is_excluded(release):
 def test_exclusions_have_exceptions_and_releases():
     assert exclusions("0.3").of_test("tests/log/test_scan.py::test_a")
     assert not exclusions("0.3").of_test("tests/log/test_embedded.py::test_a")
+    assert Exclusions({"a/": "why", "a/b/c": "race"}, exceptions=("a/b/",)).of_test("a/b/c")
     assert exclusions("0.2").of_helper("support.fake_broker.FakeBroker")
     assert not exclusions("0.3").of_helper("support.fake_broker.FakeBroker")
 
