@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import deque
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -119,7 +120,7 @@ CONSUMED = {
     "larger result": (lambda _: Line(iter([5])), lambda line: 100 - sum(line.amount)),
     "groups": (lambda _: itertools.groupby([1, 1, 2]), lambda it: [sum(g) for _, g in it]),
     "nested": (lambda _: (iter([n]) for n in (1, 2)), lambda it: list(map(sum, it))),
-    "one of many": (lambda _: (n for n in [*range(10, 99)]), next),
+    "one of many": (lambda _: (n for n in deque(range(10, 99))), next),
     "alternating": (lambda _: iter([1, 2, 1, 3]), next),
     "hashes": (lambda _: map(lambda n: f"{n:032}", [*range(99)]), next),
     "own class": (lambda _: Rows(list(range(99))), next),
@@ -224,17 +225,25 @@ def test_an_input_that_changes_without_being_consumed_is_retried_once(store, nam
 
 
 @pytest.mark.filterwarnings("ignore:a command is retried")
-@pytest.mark.parametrize("name", ["ids", "rotation", "lookup"])
+@pytest.mark.parametrize("name", ["ids", "rotation", "lookup", "seek"])
 def test_a_source_of_changing_values_is_not_taken_for_consumed_data(store, name):
     with ExitStack() as stack:
-        rows = cursor(stack)
+        rows, file = cursor(stack), io.StringIO("a")
         take = {
             "ids": (f"T{number}" for number in range(10**6)).__next__,
             "rotation": itertools.cycle("abcdefg").__next__,
             "lookup": lambda: rows.execute("SELECT 9 + ?", [store.conflicts]).fetchone()[0],
+            "seek": lambda: file.seek(0) or file.read() + str(store.conflicts),
         }[name]
         counts = store.aggregates(int, count, version=1)
         assert counts.execute("a", lambda _: NewEvent(take(), "own")).state == 3
+
+
+@pytest.mark.parametrize("make", [io.StringIO, iter, lambda text: (each for each in text)])
+def test_a_random_part_of_a_field_does_not_hide_that_its_content_is_missing(store, make):
+    content, counts = make("abc"), store.aggregates(int, count, version=1)
+    with pytest.raises(quorumlog.WrongExpectedVersion, match="has consumed"):
+        counts.execute("a", lambda _: NewEvent(secrets.token_hex() + "".join(content), "own"))
 
 
 def test_the_last_call_of_a_decision_is_the_stored_one(store):

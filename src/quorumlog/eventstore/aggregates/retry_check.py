@@ -8,7 +8,7 @@ it was used, so the search only names *suspects*. With one, the decision runs ag
 state. If this *probe* gives other events than before, the conflict is raised in two cases:
 
 - An input has shrunk meanwhile, or is finite and does not tell its size.
-- A field keeps its new value in further probes, unlike a random one, and is no time.
+- A field keeps its new value in further probes, or stays shorter. Times do not count.
 """
 
 import gc
@@ -57,7 +57,7 @@ _MUTABLE: Final = (dict, list, set, deque, bytearray)
 _COLLECTIONS: Final = (*_MUTABLE, tuple, frozenset)
 _COUNTERS: Final = (itertools.count, itertools.cycle)
 _RANGE_ITERATOR: Final = type(iter(range(0)))
-_WRAPPERS: Final = ("builtins", "itertools", "_collections", "_csv")
+_WRAPPERS: Final = ("builtins", "itertools", "collections", "_collections", "_csv")
 """The modules of the iterators whose sources only the garbage collector can list."""
 
 _IMPLICIT: Final = ("__call__", "__iter__", "__next__", "__aiter__", "__enter__", "__getitem__")
@@ -146,8 +146,8 @@ class RetryCheck:
         consumed = shrunk + [each for each in self._streams if self._is_finite(each)]
         if paths and consumed:
             self._refuse(consumed[0])
-        may_be_used_up = not all(map(_has_more, suspects)) or _losses(self._earlier, probed)
-        if may_be_used_up and _stays(paths, probed, self._probe):
+        may_be_used_up = not all(map(self._has_more, suspects)) or _losses(self._earlier, probed)
+        if may_be_used_up and self._stays(paths, probed):
             self._refuse(suspects[0])
         if skipping := shrunk + self._streams:
             warn_of_loss(
@@ -155,6 +155,21 @@ class RetryCheck:
                 f"an input ({type(skipping[0]).__name__}). If each item counts, {REMEDY}",
                 may_raise=False,
             )
+
+    def _stays(self, paths: list[_Path], probed: _Fields) -> bool:
+        """Whether one of ``paths`` keeps its value in all further probes, or remains shorter than
+        it was: an encrypted text is random, even if its content is missing."""
+        for _ in range(_PROBES - 1):
+            if not paths:
+                break
+            again = _fields_of(self._probe())
+            paths = [
+                path
+                for path in paths
+                if again.get(path, _MISSING) == probed.get(path, _MISSING)
+                or _is_shorter(again.get(path), than=self._earlier.get(path))
+            ]
+        return bool(paths)
 
     def _refuse(self, consumed: object) -> NoReturn:
         self._conflict.args = (
@@ -177,6 +192,13 @@ class RetryCheck:
             return "execute" not in self._names
         take = getattr(type(stream), "__next__", None)
         return type(take) is FunctionType and "StopIteration" in _names_in(take.__code__)
+
+    def _has_more(self, stream: Any) -> bool:
+        """Whether a stream that is not finite still gives items, so further probes show nothing."""
+        cls = type(stream)
+        if cls is GeneratorType:
+            return stream.gi_frame is not None
+        return hasattr(cls, "fetchone") or (hasattr(cls, "seek") and "seek" in self._names)
 
     def _may_be_drained(self, value: object) -> bool:
         if _is_queue(value):
@@ -232,14 +254,10 @@ def _differences(one: _Fields, other: _Fields) -> list[_Path]:
     return [path for path, (a, b) in pairs.items() if a != b and not _are_clock_times(a, b)]
 
 
-def _stays(paths: list[_Path], probed: _Fields, probe: Callable[[], Outcome]) -> bool:
-    """Whether one of ``paths`` has the same value in all further probes."""
-    for _ in range(_PROBES - 1):
-        if not paths:
-            break
-        again = _fields_of(probe())
-        paths = [path for path in paths if again.get(path, _MISSING) == probed.get(path, _MISSING)]
-    return bool(paths)
+def _is_shorter(value: object, than: object) -> bool:
+    return (
+        isinstance(value, str | bytes) and isinstance(than, str | bytes) and len(value) < len(than)
+    )
 
 
 def _losses(before: _Fields, after: _Fields) -> list[_Path]:
@@ -470,14 +488,8 @@ def _is_stream(value: Any) -> bool:
     cls = type(value.buffer if type(value) is io.TextIOWrapper else value)
     if cls is io.BufferedWriter or cls in _COUNTERS:  # an output, or no data
         return False
-    return _is_iterator(value) or hasattr(cls, "read") or hasattr(cls, "recv")
-
-
-def _has_more(stream: Any) -> bool:
-    """Whether a stream that is not finite can still give items, so further probes show nothing."""
-    if hasattr(type(stream), "fetchone"):
-        return True
-    return type(stream) is GeneratorType and stream.gi_frame is not None
+    is_file = hasattr(cls, "read") and (hasattr(cls, "seek") or hasattr(cls, "readline"))
+    return is_file or _is_iterator(value) or hasattr(cls, "recv")
 
 
 def _may_replay_wrongly(recording: Recording) -> bool:
