@@ -147,6 +147,16 @@ def test_values_are_serialized_as_a_list(client, dump):
     assert text == dump({"values": [b"1"] * 5})
 
 
+async def test_values_are_a_plain_list_in_a_loop_over_batches(client):
+    with client.group_consumer("in", "g", follow=False) as consumer:
+        for batch in consumer.batches():
+            assert batch.values().__class__ is list
+    async with quorumlog.connect_async("memory:periodic") as own:
+        async for batch in own.consumer("in", checkpoint="c", follow=False).batches():
+            assert batch.values().__class__ is list
+    assert committed(client) == 5
+
+
 def test_values_are_a_plain_list_if_no_close_commits(client):
     with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
         assert consumer.next_batch().values().__class__ is list

@@ -123,7 +123,12 @@ class Handling:
         self._values_batch = self.batch_count
         self._has_unseen_values, self._values_rest = True, ()
         frame = sys._getframe(1).f_back
-        if not self._may_commit or frame is None or _needs_plain_list(frame.f_code):
+        # The loop over `batches()` shows an error that ends it, and continues after any other.
+        is_in_loop = any(loop.source is None and not loop.exit for loop in self._loops)
+        if frame is None or (
+            not _loops_over_result(frame)
+            and (is_in_loop or not self._may_commit or _needs_plain_list(frame.f_code))
+        ):
             self._has_plain_values = True
             return values
         for name in _YAML_MODULES:
@@ -349,6 +354,14 @@ def _represent_as_list(representer: Any) -> None:
         )
     for subclass in representer.__subclasses__():
         _represent_as_list(subclass)
+
+
+def _loops_over_result(frame: FrameType) -> bool:
+    """Whether a ``for`` statement, and nothing else, gets the result of the call in ``frame``."""
+    instructions, at = frame.f_code.co_code, frame.f_lasti + 2
+    while opname[instructions[at]] in ("CACHE", "EXTENDED_ARG"):
+        at += 2
+    return opname[instructions[at]] == "GET_ITER" and _loop_after(frame) is not None
 
 
 def _loop_after(frame: FrameType) -> int | None:
