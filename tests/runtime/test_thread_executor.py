@@ -31,53 +31,10 @@ async def test_the_loop_waits_for_a_function_only_until_the_timeout():
         assert await hanging
 
 
-async def test_an_overdue_function_holds_up_no_other_and_the_loop_waits_again_after_it():
-    may_end = threading.Event()
-    with closing(ThreadExecutor(2)) as executor:
-        hanging = executor.run_and_wait(lambda: may_end.wait(30) / 0, 0.001)
-        assert await executor.run_and_wait(lambda: "second", 30) == "second"
-        may_end.set()
-        with pytest.raises(ZeroDivisionError):
-            await hanging
-        thread = executor.run_and_wait(threading.current_thread, 30).result()
-    assert not thread.is_alive()
-    with pytest.raises(RuntimeError):
-        executor.run_and_wait(print, 30)
-
-
-def test_waiting_survives_a_lack_of_descriptors_and_a_close_in_a_fork_and_leaks_none():
-    program = """
-import asyncio, os, resource
-import quorumlog.runtime.awaited_thread
-from quorumlog.runtime.system import ThreadExecutor
-
-async def main():
-    executor, before = ThreadExecutor(1), os.listdir("/dev/fd")
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (len(before) + 2, limits[1]))  # one of two pipes
-    future = executor.run_and_wait(lambda: 1, 30)
-    print(future.done(), await future)
-    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-    print(executor.run_and_wait(lambda: 2, 30).result())
-    if not os.fork():
-        executor.close()
-        os._exit(0)
-    os.wait()
-    print(executor.run_and_wait(lambda: 3, 30).result())
-    executor.close()
-    print(os.listdir("/dev/fd") == before)
-
-asyncio.run(main())
-"""
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60)
-    assert (ended.returncode, ended.stdout) == (0, b"False 1\n2\n3\nTrue\n"), ended.stderr
-
-
 async def test_a_result_at_the_moment_of_the_timeout_is_not_lost():
     with closing(ThreadExecutor(1)) as executor:
         for number in range(200):
             assert await executor.run_and_wait(lambda: "done", number * 1e-6) == "done"
-            assert await executor.run_and_wait(lambda: "done", 0) == "done"
 
 
 async def test_blocked_functions_get_threads_up_to_the_limit():

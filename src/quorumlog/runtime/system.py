@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
@@ -25,8 +25,6 @@ from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
     from asyncio import Future
-
-    from quorumlog.runtime.awaited_thread import AwaitedThread
 if sys.platform == "win32":
     import msvcrt
 else:
@@ -34,7 +32,7 @@ else:
     import resource
 
 T = TypeVar("T")
-_Job = tuple[Callable[[], object], "Future[Any]"]
+_Job = tuple[Callable[[], object], "Future[Any]", "_Waiter | None"]
 _Inbox = unpatched.SimpleQueue[_Job | None]
 """The next job of one thread. None tells it to end."""
 PathArgument = str | os.PathLike[str]
@@ -498,6 +496,18 @@ def _lock_exclusively(descriptor: int) -> None:
     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
 
+class _Waiter:
+    """An event loop that blocks for a function. The lock of the executor guards the fields."""
+
+    __slots__ = ("ended", "has_given_up", "outcome")
+
+    def __init__(self) -> None:
+        self.ended = threading.Lock()  # an Event takes several times as long
+        self.ended.acquire()
+        self.has_given_up = False
+        self.outcome: tuple[object, BaseException | None] | None = None
+
+
 class ThreadExecutor:
     """Runs blocking functions in its own threads: as many as are needed, up to ``threads``.
 
@@ -522,12 +532,26 @@ class ThreadExecutor:
         """Of the threads without a job. The one that has worked last is at the end."""
         self._backlog: deque[_Job] = deque()
         """The jobs that wait because all threads are busy."""
-        self._awaited: AwaitedThread | None = None
         self._lock = threading.Lock()
         self._is_closed = False
 
-    def run(self, function: Callable[[], T]) -> "Future[T]":
+    def run(self, function: Callable[[], T]) -> Awaitable[T]:
         """Start ``function`` in a thread. Cancelling the await does not stop it once it runs."""
+        return self._submit(function, None)
+
+    def run_and_wait(self, function: Callable[[], T], timeout_s: float) -> "Future[T]":
+        """As :meth:`run`, but block the event loop until the future is done, or for
+        ``timeout_s``."""
+        waiter = _Waiter()
+        future = self._submit(function, waiter)
+        if not waiter.ended.acquire(timeout=min(timeout_s, threading.TIMEOUT_MAX)):
+            with self._lock:
+                waiter.has_given_up = True
+        if waiter.outcome is not None:
+            _complete(future, *waiter.outcome)
+        return future
+
+    def _submit(self, function: Callable[[], T], waiter: _Waiter | None) -> "Future[T]":
         future: Future[T] = self._running_loop().create_future()
         with self._lock:
             if self._is_closed:
@@ -538,25 +562,9 @@ class ThreadExecutor:
                 # Not `pop`: a signal handler could raise after that call, and lose the thread.
                 inbox = self._idle[-1]
                 del self._idle[-1]
-                inbox.put((function, future))
+                inbox.put((function, future, waiter))
             else:
-                self._backlog.append((function, future))
-        return future
-
-    def run_and_wait(self, function: Callable[[], T], timeout_s: float) -> "Future[T]":
-        """As :meth:`run`, but block the event loop until the future is done, or for ``timeout_s``.
-        Only one event loop may call this. It does not block while an earlier call is overdue."""
-        thread = self._awaited or self._start_awaited()
-        if thread is None or thread.is_busy or self._is_closed:
-            return self.run(function)
-        thread.begin(function)
-        if not thread.wait(timeout_s):
-            return self.run(thread.result)
-        future: Future[T] = self._running_loop().create_future()
-        try:
-            future.set_result(thread.result())
-        except Exception as error:
-            future.set_exception(error)
+                self._backlog.append((function, future, waiter))
         return future
 
     def close(self) -> None:
@@ -565,9 +573,6 @@ class ThreadExecutor:
         self.abandon()
         for thread in self._threads:
             thread.join()
-        awaited, self._awaited = self._awaited, None
-        if awaited is not None:
-            awaited.close()
 
     def abandon(self) -> None:
         """As :meth:`close`, without waiting. For functions that may hang, and may be lost."""
@@ -581,15 +586,6 @@ class ThreadExecutor:
         # A forked process has none of the threads, and one of them may have held the lock.
         if os.getpid() == process_id:
             self.close()
-
-    def _start_awaited(self) -> "AwaitedThread | None":
-        from quorumlog.runtime.awaited_thread import AwaitedThread
-
-        if not self._is_closed:
-            # Without it, the other threads do the work.
-            with contextlib.suppress(OSError, RuntimeError, AttributeError):
-                self._awaited = AwaitedThread()
-        return self._awaited
 
     def _start_thread(self) -> None:
         from quorumlog.runtime.log_relay import is_relaying, relaying
@@ -616,7 +612,7 @@ class ThreadExecutor:
             del job  # it may hold large buffers
 
     def _perform(self, job: _Job, inbox: _Inbox) -> None:
-        function, future = job
+        function, future, waiter = job
         result, error = None, None
         try:
             if not future.cancelled():
@@ -630,6 +626,10 @@ class ThreadExecutor:
                 inbox.put(None)
             else:
                 self._idle.append(inbox)
+            if waiter is not None and not waiter.has_given_up:
+                waiter.outcome = result, error
+                waiter.ended.release()
+                return
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             future.get_loop().call_soon_threadsafe(_complete, future, result, error)
 
