@@ -15,10 +15,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from compatibility.lists import Exclusions, edits, exclusions, expected_failures
 from compatibility.plugin import CHECKS, Plan
 from compatibility.product import Names, Source, public_paths
-from compatibility.selection import REMOVED, RUNS, Selection
+from compatibility.selection import REMOVED, RUNS, SAME, Selection
 from compatibility.suite import Suite
 from compatibility.tree import ROOT, convert, edit, shared_files
 from support.shares import Share
@@ -26,6 +28,8 @@ from upgrade.release import RELEASES, extract_source
 
 COMMITS: Final = {f"{major}.{minor}": it for (major, minor), it in reversed(RELEASES.items())}
 """The newest first. A test that several releases have runs with the newest of them."""
+
+PRESENT: Final = "the present suite"
 
 MAX_LOST_TESTS: Final = 30
 """The most tests of a release that one removed internal name may keep from running."""
@@ -37,9 +41,14 @@ def main() -> int:
     parser.add_argument("--only", default="", help="Run only the tests whose id begins with this.")
     parser.add_argument("--share", type=Share.parse, default="1/1", metavar="K/N")
     parser.add_argument("--list", action="store_true", help="Only print the verdict on each test.")
+    parser.add_argument(
+        "--only-changed",
+        action="store_true",
+        help="Skip the tests that the present suite has unchanged.",
+    )
     options, flags = parser.parse_known_args()
     gc.disable()  # collections would take as long as parsing the tests
-    failed, found = [], 0
+    failed, found, unchanged = [], 0, set()
     with tempfile.TemporaryDirectory(prefix="quorumlog-") as directory:
         for selection in _selections(Path(directory)):
             release = selection.title
@@ -47,17 +56,27 @@ def main() -> int:
                 continue
             plan, verdicts = _plan(selection, options.only, options.share)
             found += len(verdicts)
+            unchanged |= present_copies(verdicts)
             _print_verdicts(release, verdicts, options.list)
             has_passed = options.list or _passes(selection, plan, flags)
             if not (loses_few_tests(verdicts) and has_passed):
                 failed.append(release)
             if release == options.release:
                 break
+        is_wanted = not (options.list or options.only_changed)
+        if unchanged and is_wanted and not _copies_pass(unchanged, Path(directory), flags):
+            failed.append(f"their tests in {PRESENT}")
     if not found:
         sys.exit(f"no test id begins with {options.only!r}: give a path such as tests/client/")
     if failed:
         sys.exit(f"failed releases: {', '.join(failed)}")
     return 0
+
+
+def present_copies(verdicts: dict[str, str]) -> set[str]:
+    """The ids of the present tests that run in place of released ones."""
+    prefix = f"{SAME} {PRESENT}: "
+    return {each.removeprefix(prefix) for each in verdicts.values() if each.startswith(prefix)}
 
 
 def loses_few_tests(verdicts: dict[str, str]) -> bool:
@@ -74,7 +93,7 @@ def loses_few_tests(verdicts: dict[str, str]) -> bool:
 def _selections(directory: Path) -> Iterator[Selection]:
     shared, present = shared_files(), Source(ROOT)
     names = Names(present, present, set())
-    later = [Selection("the present suite", Suite(ROOT, shared), names, Exclusions())]
+    later = [Selection(PRESENT, Suite(ROOT, shared), names, Exclusions())]
     for release, commit in COMMITS.items():
         tree = directory / release
         try:
@@ -130,6 +149,15 @@ def _passes(selection: Selection, plan: Plan, flags: list[str]) -> bool:
     # With the present tests in its path, a process could import a helper of the wrong release.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     return subprocess.run(command, cwd=tree, env=environment).returncode == 0
+
+
+def _copies_pass(tests: set[str], directory: Path, flags: list[str]) -> bool:
+    print(f"{len(tests)} released test functions run unchanged in {PRESENT}", flush=True)
+    arguments = directory / "unchanged"
+    arguments.write_text("\n".join(sorted(tests)), "utf-8")
+    command = [sys.executable, "-m", "pytest", *flags, f"@{arguments}"]
+    # The flags may deselect them all.
+    return subprocess.run(command, cwd=ROOT).returncode in (0, pytest.ExitCode.NO_TESTS_COLLECTED)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from compatibility.product import Names
 from compatibility.suite import Suite, split_path
 
 RUNS: Final = "run"
+SAME: Final = "are the same in"
 REMOVED: Final = "reach an internal name that no longer exists"
 
 
@@ -42,7 +43,7 @@ class Selection:
         paths = (each for each in self.suite.reach(definition) if isinstance(each, str))
         for other in () if any(map(self._is_broken, paths)) else self.later:
             if same := other._find(test, definition.code, fingerprint):
-                return f"are the same in {other.title}: {same}"
+                return f"{SAME} {other.title}: {same}"
         return self._obstacle(definition) or RUNS
 
     def rewrite(self, tests: list[str]) -> None:
