@@ -601,6 +601,9 @@ class ThreadExecutor:
             if not self._threads:
                 raise
             return  # the function waits for one of the others
+        except BaseException:
+            inbox.put(None)  # a signal handler has raised, perhaps after the thread had begun
+            raise
         if not self._threads and self._closes_at_exit:
             atexit.register(self._close_at_exit, os.getpid())
         self._idle.append(inbox)
