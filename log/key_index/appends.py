@@ -373,7 +373,8 @@ class KeyedAppends:
         self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]
     ) -> None:
         """Add the records of one batch to ``_entries`` and ``_record_ids``."""
-        for (delta, key, is_tombstone, record_id), version in zip(records, versions, strict=True):
+        for record, version in zip(records, versions, strict=True):
+            delta, key, is_tombstone, record_id, _ = record
             offset = Offset(base_offset + delta)
             entry = Entry(version, offset, is_tombstone)
             entries = self._entries.get(key)

@@ -33,6 +33,7 @@ from quorumlog.log.key_index.store import (
     Covered,
     DamagedIndex,
     Entry,
+    Found,
     KeyStore,
     MemoryKeyStore,
     Removals,
@@ -148,6 +149,14 @@ class BufferedKeyStore:
     def offset_of(self, record_id: bytes) -> Offset | None:
         offset = self._recent.store.offset_of(record_id)
         return self._store.offset_of(record_id) if offset is None else offset
+
+    def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        self.flush()
+        return self._store.with_label(label, offsets, limit, reverse=reverse)
+
+    def with_prefix(self, prefix: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        self.flush()
+        return self._store.with_prefix(prefix, offsets, limit, reverse=reverse)
 
     def write(self, changes: Changes, covered: Covered) -> None:
         with self._writing:

@@ -31,17 +31,19 @@ from typing import Final, Protocol
 from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.entry_cache import EntryCache
+from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
     Covered,
     DamagedIndex,
     Entry,
+    Found,
     KeyStore,
     Removals,
 )
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
-from quorumlog.log.key_index.versions import KeyedRecord, versions_of
+from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
@@ -177,10 +179,13 @@ class KeyIndex:
     @property
     def missing_records(self) -> int:
         """About how many records of the log are not in the index yet."""
-        offset = 0
-        if len(self._covered.identity) == _IDENTITY.size:
-            _, offset, _ = _IDENTITY.unpack(self._covered.identity)
-        return self._log.end_offset - max(offset, self._log.start_offset)
+        return self._log.end_offset - max(self._covered_offset, self._log.start_offset)
+
+    @property
+    def _covered_offset(self) -> int:
+        """All records before this offset are in the index. Those of its last batch follow."""
+        identity = self._covered.identity
+        return _IDENTITY.unpack(identity)[1] if len(identity) == _IDENTITY.size else 0
 
     @property
     def start_offset(self) -> Offset:
@@ -293,6 +298,10 @@ class KeyIndex:
             changes.add(key, Entry(version, offset, record.is_tombstone))
             if record.record_id:
                 changes.record_ids.append((record.record_id, offset))
+            for label in record.labels:
+                changes.labels.setdefault(label, []).append(offset)
+        if records and not versions:
+            changes.counted_end = header.next_offset
 
     def _truncate(self, command: Truncation | None, changes: Changes) -> None:
         """Note in ``changes`` the first version of the key that ``command`` leaves. The command
@@ -337,6 +346,7 @@ class KeyIndex:
                 if record.delta not in kept:
                     offset = Offset(batch.header.base_offset + record.delta)
                     removals.last_offsets[record.key] = offset
+                    removals.offsets.append(offset)
                     if record.record_id:
                         removals.record_ids.append((record.record_id, offset))
         with self._advancing:
@@ -425,6 +435,32 @@ class KeyIndex:
         """The offset of the record with this id."""
         offset = self._store.offset_of(record_id)
         return None if offset is None or offset < self.start_offset else offset
+
+    def find(
+        self, selectors: Sequence[Selector], offsets: range, limit: int, *, reverse: bool = False
+    ) -> Found:
+        """Search ``offsets``, which is not empty, for up to ``limit`` records with keys that any of
+        ``selectors`` selects. The part that the index lacks so far is to be scanned."""
+        discards = self.discards
+        end = max(offsets.start, min(offsets.stop, self._covered_offset))
+        searched, rest = range(offsets.start, end), range(end, offsets.stop)
+        if not searched or (reverse and rest):
+            return Found(rest, None)
+        union: set[int] = set()
+        for selector in selectors:
+            searched, found = self._find(selector, searched, limit, reverse)
+            if found is None or discards != self.discards:
+                return Found(searched, None)
+            union.update(found)
+        return Found.among(sorted(union), searched, limit, reverse=reverse)
+
+    def _find(self, selector: Selector, offsets: range, limit: int, reverse: bool) -> Found:
+        if not selector.header:
+            return self._store.with_prefix(selector.value, offsets, limit, reverse=reverse)
+        label = label_of(selector.header, None if selector.is_prefix else selector.value)
+        if label is None:
+            return Found(offsets, None)
+        return self._store.with_label(label, offsets, limit, reverse=reverse)
 
     def discard(self, error: DamagedIndex) -> None:
         """Clear the store after a query has raised ``error``. Then call :meth:`advance`."""

@@ -43,6 +43,7 @@ from quorumlog.log.key_index.store import (
     Covered,
     DamagedIndex,
     Entry,
+    Found,
     Removals,
 )
 from quorumlog.log.segments.disk_errors import is_interruption
@@ -294,6 +295,12 @@ class SqliteKeyStore:
                 return Offset(offset)
         self._unused_ids = _UnusedIds(writes, record_id, next_id)
         return None
+
+    def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        return Found(offsets, None)
+
+    def with_prefix(self, prefix: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        return Found(offsets, None)
 
     def write(self, changes: Changes, covered: Covered) -> None:
         rows = [

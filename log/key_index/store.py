@@ -1,7 +1,8 @@
 """The interface of the stores that hold a key index, and the store in memory.
 
 A store maps each key to its *entries*: the version and the offset of each of its records. It also
-maps record ids to offsets, and knows up to which batch of the log it is complete (*covered*).
+maps record ids and *labels* (``versions.label_of``) to offsets, and knows up to which batch of the
+log it is complete (*covered*).
 :class:`~quorumlog.log.key_index.index.KeyIndex` reads the log, and writes the :class:`Changes`.
 
 A *tombstone*, a record without a value, deletes the earlier entries of its key. If the records of
@@ -11,6 +12,7 @@ because it never saw all records in it.
 """
 
 from bisect import bisect_left, bisect_right, insort
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
@@ -33,9 +35,38 @@ class Covered(NamedTuple):
     identity: bytes
 
 
+class Found(NamedTuple):
+    """The result of a search in a range of offsets.
+
+    Attributes:
+        searched: the first part of the range, or the last one of a search in reverse. Not empty.
+        offsets: those of all wanted records in ``searched``, in the direction of the search, also
+            of deleted keys. There may be others, and some that compaction has removed. None: the
+            index cannot tell, or a scan is faster.
+    """
+
+    searched: range
+    offsets: Sequence[int] | None
+
+    @staticmethod
+    def among(found: Sequence[int], offsets: range, limit: int, *, reverse: bool) -> "Found":
+        """The result with up to ``limit`` of ``found``, which is sorted, in ``offsets``."""
+        begin, end = bisect_left(found, offsets.start), bisect_left(found, offsets.stop)
+        if end - begin >= limit and reverse:
+            begin = end - limit
+            offsets = range(found[begin], offsets.stop)
+        elif end - begin >= limit:
+            end = begin + limit
+            offsets = range(offsets.start, found[end - 1] + 1)
+        return Found(offsets, found[begin:end][:: -1 if reverse else 1])
+
+
 NOTHING_COVERED: Final = Covered(Index(0), b"")
 
 ALL_OFFSETS: Final = range((1 << 63) - 1)
+
+_SEARCH_OFFSETS: Final = 10_000
+"""One search for a prefix in memory looks at this many records."""
 
 
 @dataclass(slots=True)
@@ -50,6 +81,9 @@ class Changes:
     """From these changes on, the store keeps the offsets of the entries that are deleted."""
     holes: list[range] = field(default_factory=list)
     """Offsets among which compaction had removed records before the index saw them."""
+    labels: dict[bytes, list[Offset]] = field(default_factory=dict)
+    counted_end: int = 0
+    """The offset after the last record whose version the index had to count, or 0."""
 
     def add(self, key: bytes, entry: Entry) -> None:
         """Add the next record of ``key``. A tombstone also deletes the versions before it."""
@@ -68,6 +102,8 @@ class Changes:
         self.record_ids += later.record_ids
         self.tracks_deleted |= later.tracks_deleted
         self.holes += later.holes
+        for label, offsets in later.labels.items():
+            self.labels.setdefault(label, []).extend(offsets)
 
 
 @dataclass(slots=True)
@@ -77,6 +113,8 @@ class Removals:
     last_offsets: dict[bytes, Offset] = field(default_factory=dict)
     """Of each key, the offset of the newest removed record."""
     record_ids: list[tuple[bytes, Offset]] = field(default_factory=list)
+    offsets: list[Offset] = field(default_factory=list)
+    """Of all removed records."""
 
 
 class DamagedIndex(Exception):
@@ -118,6 +156,14 @@ class KeyStore(Protocol):
 
     def offset_of(self, record_id: bytes) -> Offset | None:
         """The offset of the newest record with this id. It may be deleted."""
+        ...
+
+    def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        """Search covered ``offsets`` for up to ``limit`` records with this label."""
+        ...
+
+    def with_prefix(self, prefix: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        """As :meth:`with_label`, for the records whose keys begin with ``prefix``."""
         ...
 
     def write(self, changes: Changes, covered: Covered) -> None:
@@ -163,6 +209,11 @@ class MemoryKeyStore:
         self._keys: list[bytes] = []
         """The keys of ``_entries``, sorted."""
         self._record_ids: dict[bytes, Offset] = {}
+        self._labels: dict[bytes, list[Offset]] = {}
+        self._stale_records = 0
+        """The number of removed records that ``_labels`` may still have."""
+        self._keys_at: dict[int, bytes] = {}
+        """The key of each record by its offset, until the log loses the record."""
         self._tracks_deleted = False
         self._deleted: dict[int, Index] = {}
         """The offsets of deleted entries, each with the last batch of the write that deleted it."""
@@ -196,6 +247,14 @@ class MemoryKeyStore:
     def offset_of(self, record_id: bytes) -> Offset | None:
         return self._record_ids.get(record_id)
 
+    def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        return Found.among(self._labels.get(label, ()), offsets, limit, reverse=reverse)
+
+    def with_prefix(self, prefix: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        offsets = offsets[-_SEARCH_OFFSETS:] if reverse else offsets[:_SEARCH_OFFSETS]
+        found = [offset for offset in offsets if self._keys_at.get(offset, b"").startswith(prefix)]
+        return Found.among(found, offsets, limit, reverse=reverse)
+
     def write(self, changes: Changes, covered: Covered) -> None:
         if changes.tracks_deleted and not self._tracks_deleted:
             self._tracks_deleted = True
@@ -211,6 +270,11 @@ class MemoryKeyStore:
                 # All records of the key were deleted, and its versions begin again.
                 entries.pop()
             entries.append(entry)
+            self._keys_at[entry.offset] = key
+        for label, offsets in changes.labels.items():
+            known = self._labels.setdefault(label, [])
+            # A write that a signal handler has interrupted is repeated.
+            known[bisect_left(known, offsets[0]) :] = offsets
         for key, first_version in changes.first_versions.items():
             entries = self._entries.get(key, [])
             count = bisect_left(entries, first_version, key=_version_of)
@@ -233,6 +297,19 @@ class MemoryKeyStore:
         for record_id, offset in removals.record_ids:
             if self._record_ids.get(record_id) == offset:
                 del self._record_ids[record_id]
+        for offset in removals.offsets:
+            self._keys_at.pop(offset, None)
+        self._stale_records += len(removals.offsets)
+        if self._stale_records > len(self._keys_at):
+            self._drop_stale_labels()
+
+    def _drop_stale_labels(self) -> None:
+        self._labels = {
+            label: kept
+            for label, offsets in self._labels.items()
+            if (kept := [offset for offset in offsets if offset in self._keys_at])
+        }
+        self._stale_records = 0
 
     def forget_before(self, start_offset: int) -> None:
         for key, entries in list(self._entries.items()):
@@ -245,6 +322,8 @@ class MemoryKeyStore:
             for record_id, offset in self._record_ids.items()
             if offset >= start_offset
         }
+        self._keys_at = {at: key for at, key in self._keys_at.items() if at >= start_offset}
+        self._drop_stale_labels()
 
     def may_have_deleted(self, offsets: range) -> bool:
         return (

@@ -10,7 +10,7 @@ the producer to the consumer. A compressed body has to be compressed again, with
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -22,18 +22,36 @@ from quorumlog.log.format.records import encode_versions, parse_body
 from quorumlog.types import RECORD_ID as RECORD_ID
 from quorumlog.types import Buffer
 
+_LABEL_TAGS: Final = {"type": b"t", "correlation-id": b"c", "subject": b"s"}
+"""The headers of events by which the index finds records. The tags are stored."""
+_MAX_LABEL_BYTES: Final = 128
+
 
 class KeyedRecord(NamedTuple):
     """What the index needs to know of a record that has a key.
 
     ``delta`` is its offset minus the base_offset of the batch. ``record_id`` is empty if the record
-    has none.
+    has none. For ``labels``, see :func:`label_of`.
     """
 
     delta: int
     key: bytes
     is_tombstone: bool
     record_id: bytes
+    labels: tuple[bytes, ...] = ()
+
+
+def label_of(header: str, value: bytes | None) -> bytes | None:
+    """The *label* under which the index has the records with ``value`` in this header, or with any
+    value if that is None. Other records may have the same label. None: they are not indexed."""
+    tag = _LABEL_TAGS.get(header)
+    if tag is None or header == "subject":  # readers only ask whether there is a subject
+        return tag
+    if value is None:
+        return None
+    if len(value) > _MAX_LABEL_BYTES:
+        value = value[:_MAX_LABEL_BYTES] + crc32c(value).to_bytes(4)
+    return tag + value
 
 
 def keyed_records(body: RecordBatch) -> list[KeyedRecord]:
@@ -44,11 +62,17 @@ def keyed_records(body: RecordBatch) -> list[KeyedRecord]:
         key = record.key
         if key or record.HasField("key"):
             record_id = b""
+            labels: tuple[bytes, ...] = ()
             for header in record.headers[:]:
-                if header.key == RECORD_ID:
+                name = header.key
+                if name == RECORD_ID:
                     record_id = header.value
+                elif name in _LABEL_TAGS and (label := label_of(name, header.value)):
+                    labels += () if label in labels else (label,)
             delta = deltas[number] if deltas else number
-            found.append(KeyedRecord(delta, key, not record.HasField("value"), record_id))
+            fields = delta, key, not record.HasField("value"), record_id, labels
+            # Takes half the time of the constructor.
+            found.append(tuple.__new__(KeyedRecord, fields))
     return found
 
 
