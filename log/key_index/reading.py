@@ -292,7 +292,8 @@ def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[lis
 
 
 class PageReader:
-    """Collects the records of some entries for one response, in steps.
+    """Collects the records of some entries for one response, in steps. The record of an entry
+    with the version -1 gets the version that its batch stores.
 
     Attributes:
         records: those of the first ``count`` entries.
@@ -336,6 +337,7 @@ class PageReader:
         bodies: list[Buffer] = []
         places: list[_Place] = []
         deltas: Sequence[int] | None = None
+        versions: Sequence[int] = ()
         begin = end = timestamp_ms = first = total = size_bytes = 0
         max_bytes = min(_STEP_BYTES, _MAX_PARSED_BYTES - self._parsed_bytes)
         for version, offset, _ in self._entries[self.count :]:
@@ -350,13 +352,17 @@ class PageReader:
                 body = decompress(batch.body, header.codec) if header.codec else batch.body
                 is_dense = body and not header.flags & SPARSE  # a GAP has no body
                 deltas = None if is_dense else parse_body_as(EncodedBatch, body).offset_deltas
-                first = total
+                first, versions = total, ()
                 total += header.record_count if deltas is None else len(deltas)
                 bodies.append(body)
                 size_bytes += len(body)
             delta = offset - begin
             number = first + delta if deltas is None else _number_among(deltas, delta, first)
-            places.append((number, offset, timestamp_ms, version))
+            if version == _NO_VERSION and number is not None:
+                versions = versions or _stored_versions(bodies[-1], total - first)
+                places.append((number, offset, timestamp_ms, versions[number - first]))
+            else:
+                places.append((number, offset, timestamp_ms, version))
         stored = parse_body_as(EncodedBatch, b"".join(bodies)).records
         if len(stored) != total:
             raise InvalidBatch(
@@ -364,6 +370,16 @@ class PageReader:
             )
         self._parsed_bytes += size_bytes
         return stored, places
+
+
+def _stored_versions(body: Buffer, count: int) -> Sequence[int]:
+    """The version of each of the ``count`` records in a plain ``body``."""
+    message = parse_body_as(EncodedBatch, body)
+    if len(message.records) != count:
+        raise InvalidBatch(
+            f"the batch header says {count} records, but the body has {len(message.records)}"
+        )
+    return _versions_of(message.records, message.key_versions)[0]
 
 
 def _number_among(deltas: Sequence[int], delta: int, first: int) -> int | None:
