@@ -178,6 +178,10 @@ class LogService:
 
     async def Fetch(self, request: quorumlog_pb2.FetchRequest, caller: Caller) -> FetchMessage:
         cursor = await self._cursor(request, self._topic_id(request), request.allow_follower)
+        if request.HasField("search"):
+            from quorumlog.log.key_index.search import Search
+
+            cursor.search = Search.of(request.search)
         max_bytes = 0 if request.omit_batches else self._limits.response_bytes(request.max_bytes)
         wait_s = min(request.max_wait_ms / 1000, self._limits.max_wait_s)
         with holds.until_sent(self._memory, caller) as hold:

@@ -35,6 +35,7 @@ class FetchMessage:
     topic_partitions: int = 0
     is_filtered: bool = False
     withheld_bytes: int = 0
+    scan_end_offset: int = 0
     _encoded: bytes = field(default=b"", init=False, repr=False, compare=False)
 
     @staticmethod
@@ -47,6 +48,7 @@ class FetchMessage:
             fetch.high_watermark,
             topic_partitions,
             fetch.is_filtered,
+            scan_end_offset=fetch.scan_end,
         )
 
     def heartbeat(self, offset: int, withheld_bytes: int = 0) -> "FetchMessage":
@@ -67,6 +69,8 @@ class FetchMessage:
             )
             if self.withheld_bytes:
                 self._encoded += b"\x48" + varint(self.withheld_bytes)
+            if self.scan_end_offset:
+                self._encoded += b"\x50" + varint(self.scan_end_offset)
             size_bytes = len(self.batches)
             if size_bytes > MAX_PACKED_BYTES:
                 # The message may wait for its client, and should not keep a second copy.

@@ -2,12 +2,16 @@
 
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.response_memory import Hold
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.partition.values import Fetch
 from quorumlog.protocol.topic_id import TopicId
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_index.search import Search
 
 
 @dataclass(slots=True)
@@ -22,6 +26,7 @@ class PartitionCursor:
     methods: int
     wanted: ReadFilter | None = None
     allow_follower: bool = False
+    search: "Search | None" = None
 
     async def read(
         self, hold: Hold, max_bytes: int, wait_s: float, timeout_s: float | None = None
@@ -37,5 +42,6 @@ class PartitionCursor:
             wanted=self.wanted,
             methods=self.methods,
             hold=hold,
+            search=self.search,
         )
         return await hold.read(fetch, self.offset, max_bytes, wait_s, timeout_s)

@@ -105,6 +105,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.fetcher import Fetcher
     from quorumlog.control.placement.balance import Plan
     from quorumlog.log.format.transaction_end import TransactionEnd
+    from quorumlog.log.key_index.search import Search
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.transaction_state import OpenTransaction
     from quorumlog.status.reports.copies import Copy
@@ -176,7 +177,7 @@ class Broker:
         from quorumlog.broker.fetcher import Fetcher
 
         machines, bucket = self._controller.partitions, self._controller.bucket_reader
-        return Fetcher(self._host, machines, bucket, self.response_memory)
+        return Fetcher(self._host, machines, bucket, self.response_memory, self._key_indexes)
 
     @cached_property
     def log_reading(self) -> "LogReading":
@@ -684,6 +685,7 @@ class Broker:
         methods: int = ALL_METHODS,
         isolation: Isolation = _STABLE,
         hold: Hold | None = None,
+        search: "Search | None" = None,
     ) -> Fetch:
         """Committed batches from ``offset`` on: about ``max_bytes``, at least one batch.
 
@@ -693,6 +695,7 @@ class Broker:
         data. With ``allow_follower``, every replica returns what it knows to be committed.
         Otherwise only the leader answers. With ``max_bytes`` 0, the call never returns data. With
         ``wanted``, it returns the matching records of a limited part of the log, perhaps none.
+        With ``search``, it may omit the records that this does not ask for.
         Batches are translated if a reader of ``methods`` cannot decode them (``translation.py``).
         A reader that is behind gets only as much as its ``hold`` can take, perhaps nothing.
         A leader that steps down ends the wait at once.
@@ -714,7 +717,7 @@ class Broker:
             if not allow_follower:
                 self._leading(info)
         return await self.fetcher.fetch(
-            replica, offset, max_bytes, wanted, methods, isolation, hold
+            replica, offset, max_bytes, wanted, methods, isolation, hold, search
         )
 
     def count_fetch(

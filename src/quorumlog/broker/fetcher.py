@@ -4,7 +4,7 @@ A fetch passes these steps::
 
     check the offset -> take memory -> read -> omit aborted batches -> translate -> count
                                         |
-                bucket, filtered scan, cached end of the log, or replay from the disk
+        key index, bucket, filtered scan, cached end of the log, or replay from the disk
 
 A commit wakes all consumers at the end of a log in the same loop iteration, so they share the
 result of each step. The methods of ``Broker`` with the same names document results and errors.
@@ -25,6 +25,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.partition.bucket.reader import BucketReader
+from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.leader import LedPartition
 from quorumlog.partition.machine import PartitionMachine
 from quorumlog.partition.uploaded import (
@@ -52,9 +53,11 @@ from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.log.key_index.search import Search
     from quorumlog.log.reading.aborted import AbortedRanges
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.scans import Scans
+    from quorumlog.partition.searches import Searched
 
 _STABLE: Final = Isolation.STABLE  # an attribute of an enum is slow
 
@@ -78,7 +81,9 @@ class Fetcher:
         machines: Mapping[RaftGroupId, PartitionMachine],
         bucket: BucketReader,
         memory: ResponseMemory,
+        indexes: Mapping[RaftGroupId, PartitionKeyIndex],
     ) -> None:
+        self._indexes = indexes
         self._host = host
         self._machines = machines
         self._bucket = bucket
@@ -96,6 +101,7 @@ class Fetcher:
         methods: int,
         isolation: Isolation,
         hold: Hold | None,
+        search: "Search | None" = None,
     ) -> Fetch:
         start, end = self._range_around(replica, offset, isolation)
         if hold is not None and max_bytes and offset < end and not replica.log.is_near_end(offset):
@@ -109,6 +115,13 @@ class Fetcher:
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
         read = _Read(replica, offset, max_bytes, start, end)
+        if search is not None:
+            data, stop, count = await self._search(read, search, wanted)
+            if data is None:
+                scan = self.fetch(replica, offset, max_bytes, wanted, methods, isolation, hold)
+                return replace(await scan, scan_end=stop)
+            self.count(replica.group, count, len(data))
+            return Fetch(data, stop, start, end, is_filtered=True)
         fetch: Fetch | None
         try:
             if offset < replica.log.start_offset:
@@ -271,6 +284,24 @@ class Fetcher:
             data, stop = await self._scans.filter(data, read.offset, stop, wanted)
         await defer(Work.READ)
         return Fetch(data, stop, read.start, read.end, wanted is not None)
+
+    async def _search(self, read: _Read, search: "Search", wanted: ReadFilter | None) -> "Searched":
+        from quorumlog.partition.searches import Searched, search_step, searchable
+
+        replica = read.replica
+        index, machine = self._indexes.get(replica.group), self._machines.get(replica.group)
+        if index is None or machine is None or index.replica is not replica:
+            return Searched(None, read.offset)
+        has_other_filter = wanted is not None and wanted.without_times() != ReadFilter()
+        # The index does not know which records were aborted.
+        if has_other_filter or aborted_of(replica) is not None:
+            return Searched(None, read.end)
+        offsets = range(read.offset, min(read.end, search.end))
+        offsets = searchable(offsets, machine.client_state.lost_offsets)
+        searched = await search_step(index, self._scans, search, offsets, read.max_bytes, wanted)
+        if replica.log.is_closed or replica.pending_state is not None:
+            raise NotLeader("this node's replica of the partition is closed or catching up")
+        return searched
 
     async def _scan(self, read: _Read, wanted: ReadFilter) -> Fetch:
         """Filter a limited part of the local log."""

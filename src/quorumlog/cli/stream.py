@@ -99,6 +99,7 @@ def list_streams(
 @click.option(
     "--type", "types", multiple=True, metavar="TYPE", help="Print only this type. Repeatable."
 )
+@click.option("--correlation-id", metavar="ID", help="Print only events with this correlation id.")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Print at most N events.")
 @_keys_option
 @record_options
@@ -111,6 +112,7 @@ def read(
     reverse: bool,
     prefix: str,
     types: tuple[str, ...],
+    correlation_id: str | None,
     count: int | None,
     keys: str | None,
 ) -> None:
@@ -124,17 +126,20 @@ def read(
     if name is not None and prefix:
         raise click.UsageError("pass either STREAM or --prefix, not both")
     wanted = {os.fsencode(each) for each in types}
+    wanted_id = None if correlation_id is None else os.fsencode(correlation_id)
 
     async def work(source: "Source") -> None:
-        from quorumlog.eventstore.models import TYPE
+        from quorumlog.eventstore.models import CORRELATION_ID, TYPE
 
         if name is None:
-            events = source.read_all(start, reverse, prefix)
+            events = source.read_all(start, reverse, prefix, types, correlation_id)
         else:
             events = source.read(name, start, reverse)
         printed = 0
         async for event in events:
             if wanted and event.record.headers.get(TYPE) not in wanted:
+                continue
+            if wanted_id is not None and event.record.headers.get(CORRELATION_ID) != wanted_id:
                 continue
             if context.json:
                 print_json(_document(event))

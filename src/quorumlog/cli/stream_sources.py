@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.client.events.topic_log import AsyncTopicLog
-from quorumlog.errors import NotFound
+from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
@@ -42,8 +43,20 @@ class TopicSource:
     def streams(self, prefix: bytes) -> AsyncIterator[bytes]:
         return self._log.list_keys(prefix)
 
-    def read_all(self, start: _Start, reverse: bool, prefix: str) -> AsyncIterator[Event]:
-        return self._store.read_all(start, reverse=reverse, prefix=prefix)
+    def read_all(
+        self,
+        start: _Start,
+        reverse: bool,
+        prefix: str,
+        types: Sequence[str],
+        correlation_id: str | None,
+    ) -> AsyncIterator[Event]:
+        """The result may have other types and correlation ids too."""
+        read = partial(self._store.read_all, start, reverse=reverse, prefix=prefix)
+        try:
+            return read(types=types or None, correlation_id=correlation_id)
+        except InvalidArgument:
+            return read()  # other producers can store headers that an event store refuses
 
     async def read(self, name: str, start: _Start, reverse: bool) -> AsyncIterator[Event]:
         newest = await self._log.newest(stream_key(name))
@@ -76,7 +89,15 @@ class DirectorySource:
             if exists[key]:
                 yield key
 
-    async def read_all(self, start: _Start, reverse: bool, prefix: str) -> AsyncIterator[Event]:
+    async def read_all(
+        self,
+        start: _Start,
+        reverse: bool,
+        prefix: str,
+        types: Sequence[str],
+        correlation_id: str | None,
+    ) -> AsyncIterator[Event]:
+        """The result has all types and correlation ids, because only an index could skip them."""
         wanted = self._range(start, reverse)
         chosen = EventFilter(self._types, None, prefix)
         first = min(wanted.stop, self._end) - 1 if reverse else max(wanted.start, self._first)

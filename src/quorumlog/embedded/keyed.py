@@ -45,7 +45,8 @@ from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_versions, read_entries
-from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.store import DamagedIndex, Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.logger import get_logger
@@ -371,6 +372,18 @@ class KeyedLog:
                 return
             version = entries[-1].version + (-1 if reverse else 1)
             page = min(2 * page, _MAX_PAGE)
+
+    def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
+        """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.
+        Raises StorageError and Closed."""
+        try:
+            found = self._index.find(selectors, offsets, limit)
+        except DamagedIndex as error:
+            self._index.discard(error)
+            self._thread.written()
+            return Found(offsets, None)
+        self._check_not_closed()
+        return found
 
     def version_at(self, key: bytes, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``, or else the

@@ -15,8 +15,9 @@ a watch (``watches.py``), which lets it sleep through all other appends and skip
 
 import _thread
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from itertools import chain
 from threading import Event
 from time import monotonic
 from typing import Final, NamedTuple
@@ -25,11 +26,21 @@ from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.paging import MIN_PAGED_RECORDS, paged
 from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
-from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange, TimedOut
+from quorumlog.errors import (
+    Closed,
+    CodecUnavailable,
+    Corrupt,
+    IndexOutOfRange,
+    InvalidBatch,
+    OffsetOutOfRange,
+    StorageError,
+    TimedOut,
+)
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.compression import first_batches
-from quorumlog.log.key_index.reading import EncodedRecords, records_in
+from quorumlog.log.key_index.reading import EncodedRecords, read_entries, records_in
+from quorumlog.log.key_index.search import Hits, Search, Searcher, plan
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
 from quorumlog.scalars import argument
@@ -39,6 +50,8 @@ _FIRST_BYTES: Final = 4096
 _MAX_BYTES: Final = 1024 * 1024
 _PAGE: Final = 256
 """Records of one key that are read at a time."""
+_LEFT_TO_SCAN: Final = (CodecUnavailable, Corrupt, InvalidBatch, OffsetOutOfRange, StorageError)
+"""After these errors of a search, a scan returns the records before the cause, and then raises."""
 
 
 class Place(NamedTuple):
@@ -86,6 +99,7 @@ class Chunks:
         self.end_offset = end_offset
         self.wanted: ReadFilter | None = None
         """Set by ``filter_by`` of the reader."""
+        self.searcher: Searcher | None = None
         self.selectors: Collection[Selector] = () if key is None else (Selector(key),)
 
     def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
@@ -99,6 +113,39 @@ class Chunks:
         """
         if self._key is not None and place.offset < self.end_offset:
             return self._read_key(self._key, place)
+        if self.searcher is not None and self._key is None:
+            return self._search(self.searcher, place, limit)
+        return self._scan(place, limit)
+
+    def _search(
+        self, searcher: Searcher, place: Place, limit: int
+    ) -> tuple[Sequence[VersionedRecord], Place]:
+        """Read through the key index if that pays, and otherwise scan."""
+        search = searcher.search_at(place.offset, self.wanted)
+        scan_end = 0
+        if search is not None:
+            scan_end = min(limit, search.end)
+            offsets = range(place.offset, scan_end)
+            with suppress(*_LEFT_TO_SCAN):
+                found = plan(self._keyed.find, search, offsets, place.size_bytes)
+                scan_end = found.searched.stop
+                # The index omits what retention has deleted, which must be an error.
+                if found.offsets is not None and place.offset >= self._log.start_offset:
+                    hits = Hits(found.offsets, scan_end, place.size_bytes, self.wanted)
+                    after = self._collect(hits)
+                    searcher.note_step(0, has_records=bool(hits.records))
+                    return EncodedRecords(hits.records), after
+        records, after = self._scan(place, limit)
+        searcher.note_step(scan_end, has_records=bool(records))
+        return records, after
+
+    def _collect(self, hits: Hits) -> Place:
+        while entries := hits.next_entries():
+            hits.add(chain.from_iterable(read_entries(self._log, entries)), len(entries))
+        # A small search costs as much as a large one.
+        return Place(hits.next_offset, size_bytes=_MAX_BYTES)
+
+    def _scan(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
         if self.wanted is not None:
             return self._read_filtered(self.wanted, place, limit)
         try:
@@ -148,7 +195,7 @@ class Chunks:
         for batch in batches:
             if batch.header.kind is Kind.RECORDS:
                 records.add(batch.header, batch.body, place.offset)
-        return records, Place(next_offset)
+        return records, place.moved(next_offset, None)
 
     def _read_key(self, key: bytes, place: Place) -> tuple[list[VersionedRecord], Place]:
         """The next records of ``key`` before ``end_offset``, found through the index."""
@@ -183,6 +230,9 @@ class BaseReader:
     def losses(self) -> Sequence[range]:
         """Only partitions record their losses."""
         return ()
+
+    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+        self._chunks.searcher = Searcher(Search(conditions, end))
 
     def _end_at(self, offset: int) -> None:
         self._chunks.end_offset = Offset(min(offset, self.end_offset))

@@ -17,9 +17,9 @@ that state: in ``_cache``, and in ``_snapshots`` if the code that opens the stor
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from itertools import chain
 from time import time_ns
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
@@ -40,14 +40,13 @@ from quorumlog.eventstore.ports import (
     AsyncPermissionCheck,
     AsyncSnapshotStore,
 )
-from quorumlog.eventstore.selection import EventFilter, StreamFilter
+from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import (
     Subjects,
     UsedKey,
     check_is_name,
     names_of,
-    ranges_from_end,
     subjects_of,
     used_keys,
 )
@@ -245,6 +244,7 @@ class AsyncEventStore:
         reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -260,12 +260,13 @@ class AsyncEventStore:
                 or events up to that time are returned.
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
+            correlation_id: only events with this correlation id.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
                 the leader. The events are the same, but new ones can arrive later.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        chosen = EventFilter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix, correlation_id)
         read = self._read_backward if reverse else self._read_to_end
         return complete_items(read(start, chosen, allow_follower, wanted))
 
@@ -276,6 +277,7 @@ class AsyncEventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
         allow_follower: bool = False,
     ) -> "lazy.AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -290,7 +292,7 @@ class AsyncEventStore:
         """
         from quorumlog.eventstore.subscription import AsyncSubscription
 
-        chosen = EventFilter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix, correlation_id)
         key = None if stream is None else stream_key(stream)
         return AsyncSubscription(
             partial(self._opener(allow_follower), start, key), chosen, self._events_of
@@ -304,6 +306,7 @@ class AsyncEventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary.
 
@@ -311,7 +314,9 @@ class AsyncEventStore:
             TimedOut: there was none within ``timeout_s``.
             Closed: the store was closed.
         """
-        subscription = self.subscribe(start, stream=stream, types=types, prefix=prefix)
+        subscription = self.subscribe(
+            start, stream=stream, types=types, prefix=prefix, correlation_id=correlation_id
+        )
         try:
             async with asyncio.timeout(argument(timeout_s)), subscription:
                 async for item in subscription:
@@ -383,13 +388,13 @@ class AsyncEventStore:
     async def forget_lost_keys(self) -> int:
         """Let all events whose keys the key file does not know count as erased.
 
-        Call this only if these keys are lost for good. It reads all events, and returns the number
-        of lost keys.
+        Call this only if these keys are lost for good. It reads all events with a subject, and
+        returns the number of lost keys.
         """
         count = 0
-        whole = await self._log._open_reader("earliest")
-        for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
-            used = set(await self._used_keys(start, end))
+        window = await self._last_window(None)
+        while window.start < window.end:
+            used = set(await self._used_keys(window))
             count += await to_thread(self._subjects.forget_lost, used)
         return count
 
@@ -451,8 +456,7 @@ class AsyncEventStore:
         wanted: ReadFilter | None,
     ) -> AsyncIterator[Sequence[Event]]:
         reader = await self._opener(allow_follower)("earliest" if start is None else start, None)
-        if wanted is not None:
-            reader.filter_by(wanted)
+        chosen.prepare_read(reader, wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
             events: Sequence[Event] | None = chosen.plain_events(records)
             if events is None:
@@ -487,7 +491,7 @@ class AsyncEventStore:
         """Yield the events of ``window`` and of all earlier positions, the newest first."""
         while window.start < window.end:
             end = window.end
-            for records in await self._read_window(window, allow_follower, wanted):
+            for records in await self._read_window(window, chosen, allow_follower, wanted):
                 events: Sequence[Event] | None = chosen.plain_events(records)
                 if events is None:
                     within = [record for record in chosen.select(records) if record.offset < end]
@@ -495,14 +499,13 @@ class AsyncEventStore:
                 yield [event for event in reversed(events) if event.position < end]
 
     async def _read_window(
-        self, window: "Window", allow_follower: bool, wanted: ReadFilter | None
+        self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
     ) -> list[Sequence[VersionedRecord]]:
         """Return the result of ``window.advance``, or no pages if the window has changed."""
         try:
             reader = await self._opener(allow_follower)(window.start, None)
             reader._end_at(window.end)
-            if wanted is not None:
-                reader.filter_by(wanted)
+            chosen.prepare_read(reader, wanted)
             while reader.offset < window.end and not window.is_full:
                 records = await reader.read(wait=False)
                 if not records:
@@ -536,21 +539,24 @@ class AsyncEventStore:
         if subjects.is_checked:
             return
         with subjects.checking():
-            whole = await self._log._open_reader("earliest")
-            for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
-                await to_thread(subjects.check, await self._used_keys(start, end))
-                if subjects.is_checked:
-                    break
+            window = await self._last_window(None)
+            while window.start < window.end and not subjects.is_checked:
+                await to_thread(subjects.check, await self._used_keys(window))
 
-    async def _used_keys(self, start: int, end: int) -> list[UsedKey]:
-        """Return the subject keys that the events from position ``start`` to about ``end`` name."""
-        used: list[UsedKey] = []
-        # Retention may delete the oldest events in the meantime.
-        with suppress(OffsetOutOfRange):
-            reader = await self._log._open_reader(start)
-            while reader.offset < end and (records := await reader.read(wait=False)):
-                used += used_keys(records)
-        return used
+    async def _used_keys(self, window: "Window") -> list[UsedKey]:
+        """Advance ``window``, and return the subject keys that its events name, oldest first."""
+        pages = await self._read_window(window, SubjectFilter(self._types), False, None)
+        return await to_thread(used_keys, chain.from_iterable(reversed(pages)))
+
+    async def _newest_position(self, first: int) -> int:
+        """Return the position of the newest event, or ``first`` if none follows that."""
+        window, chosen = await self._last_window(None), EventFilter(self._types, None, "")
+        window.first = max(window.first, first)
+        while window.start < window.end:
+            for records in await self._read_window(window, chosen, False, None):
+                if events := chosen.select(records):
+                    return events[-1].offset
+        return first
 
     async def __aenter__(self) -> "AsyncEventStore":
         return self

@@ -54,6 +54,11 @@ class RecordReader(Protocol):
         """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
         ...
 
+    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+        """Let ``read`` omit records before the offset ``end`` that fail any of ``conditions``
+        (``log/key_index/search.py``). It may still return them."""
+        ...
+
     def _end_at(self, offset: int) -> None:
         """Lower ``end_offset`` to ``offset``, and search no records beyond it. The last result of
         ``read`` may still have some. Call this before ``filter_by``."""
@@ -149,6 +154,8 @@ class AsyncRecordReader(Protocol):
     def wait_only_for(self, selectors: Collection[Selector]) -> None: ...
 
     def filter_by(self, wanted: ReadFilter) -> None: ...
+
+    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None: ...
 
     def _end_at(self, offset: int) -> None: ...
 

@@ -5,39 +5,83 @@ record with its headers takes longer than such a handler. So the data is cut out
 (``lazy_events.py``), and the headers that many events share are parsed once for a page.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.lazy_events import Kinds, lazy_event
-from quorumlog.eventstore.models import SUBJECT, TYPE, Event
+from quorumlog.eventstore.limits import MAX_ID_BYTES, MAX_STREAM_BYTES, encoded_name
+from quorumlog.eventstore.models import CORRELATION_ID, SUBJECT, TYPE, Event
+from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
 from quorumlog.eventstore.translation import events_of, is_event, is_untyped_event, stream_prefix
-from quorumlog.log.key_index.reading import EncodedRecords, decoded
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import VersionedRecord
 
+_NO_END: Final = (1 << 63) - 1
+
 
 class EventFilter:
-    """A filter that chooses events by type and by the beginning of the stream's name."""
+    """A filter that chooses events by type, correlation id and the beginning of their stream."""
 
-    def __init__(self, types: EventTypes, wanted: Iterable[str | type] | None, prefix: str) -> None:
+    def __init__(
+        self,
+        types: EventTypes,
+        wanted: Iterable[str | type] | None,
+        prefix: str,
+        correlation_id: str | None = None,
+    ) -> None:
         """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
         self._types = types
         self._names = None if wanted is None else types._names_of(wanted)
         self._prefix = stream_prefix(prefix)
+        self._correlation_id = None
+        if correlation_id is not None:
+            self._correlation_id = encoded_name("correlation_id", correlation_id, MAX_ID_BYTES)
+
+    def prepare_read(
+        self, reader: RecordReader | AsyncRecordReader, wanted: ReadFilter | None
+    ) -> None:
+        """Let ``reader`` skip other events and event times, for a read up to its ``end_offset``."""
+        if conditions := self._conditions():
+            reader._end_at(reader.end_offset)
+            reader._search_for(conditions, reader.end_offset)
+        if wanted is not None:
+            reader.filter_by(wanted)
+
+    def prepare_subscription(self, reader: RecordReader | AsyncRecordReader) -> None:
+        """Let ``reader`` skip other events, both old and new ones."""
+        reader.wait_only_for(self.selectors)
+        if conditions := self._conditions():
+            reader._search_for(conditions, _NO_END)
+
+    def _conditions(self) -> list[list[Selector]]:
+        """What the key index can search for, with the cheapest search first."""
+        conditions = []
+        if self._correlation_id is not None:
+            conditions.append([Selector(self._correlation_id, header=CORRELATION_ID)])
+        if self._names is not None:
+            conditions.append(type_selectors(self._names))
+        if self._prefix:
+            conditions.append([Selector(self._prefix[:MAX_STREAM_BYTES], is_prefix=True)])
+        return conditions
 
     @property
     def selectors(self) -> list[Selector]:
         """What a reader may wait for. They select at least the matching records. Empty: any record
         may match.
         """
+        if self._correlation_id is not None:
+            return [Selector(self._correlation_id, header=CORRELATION_ID)]
         if self._prefix:
             return [Selector(self._prefix, is_prefix=True)]
-        return [Selector(name, header=TYPE) for name in sorted(self._names or ())]
+        return type_selectors(self._names or ())
 
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
         """The matching ones of ``records``, without those that are no events."""
-        names, prefix = self._names, self._prefix
+        names, prefix, correlation_id = self._names, self._prefix, self._correlation_id
         return [
             record
             for record in records
@@ -46,6 +90,7 @@ class EventFilter:
             and RECORD_ID in record.headers
             and (TYPE in record.headers or is_untyped_event(record, self._types))
             and (names is None or record.headers.get(TYPE) in names)
+            and (correlation_id is None or record.headers.get(CORRELATION_ID) == correlation_id)
         ]
 
     def plain_events(self, records: Sequence[VersionedRecord]) -> list[Event] | None:
@@ -60,7 +105,10 @@ class EventFilter:
         events: list[Event] = []
         kinds = Kinds(self._types)
         names, prefix = self._names, self._prefix
-        for stored in records.encoded:
+        candidates = records.encoded
+        if self._correlation_id is not None:
+            candidates = _correlated(candidates, self._correlation_id)
+        for stored in candidates:
             event = lazy_event(stored, kinds)
             if event is None:
                 chosen = self.select([decoded(*stored)])
@@ -80,3 +128,27 @@ class StreamFilter(EventFilter):
 
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
         return [record for record in records if is_event(record, self._types)]
+
+
+class SubjectFilter(EventFilter):
+    """A filter whose readers may skip the events without a subject."""
+
+    def __init__(self, types: EventTypes) -> None:
+        super().__init__(types, None, "")
+
+    def _conditions(self) -> list[list[Selector]]:
+        return [[Selector(b"", is_prefix=True, header=SUBJECT)]]
+
+
+def type_selectors(names: Iterable[bytes]) -> list[Selector]:
+    return [Selector(name, header=TYPE) for name in sorted(names)]
+
+
+def _correlated(records: Iterable[EncodedRecord], correlation_id: bytes) -> Iterator[EncodedRecord]:
+    # Searching the bytes spares most records their decoding.
+    for stored in records:
+        if (
+            correlation_id in stored[0]
+            and decoded(*stored).headers.get(CORRELATION_ID) == correlation_id
+        ):
+            yield stored

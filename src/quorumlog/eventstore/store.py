@@ -22,9 +22,8 @@ written by hand, because they behave differently:
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
-from itertools import islice
+from itertools import chain, islice
 from threading import Timer
 from time import time_ns
 from types import TracebackType
@@ -47,14 +46,13 @@ from quorumlog.eventstore.ports import (
     RecordReader,
     SnapshotStore,
 )
-from quorumlog.eventstore.selection import EventFilter, StreamFilter
+from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import (
     Subjects,
     UsedKey,
     check_is_name,
     names_of,
-    ranges_from_end,
     subjects_of,
     used_keys,
 )
@@ -134,6 +132,7 @@ class EventStore:
         reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -149,17 +148,17 @@ class EventStore:
                 or events up to that time are returned.
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
+            correlation_id: only events with this correlation id.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
                 the leader. The events are the same, but new ones can arrive later.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        chosen = EventFilter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix, correlation_id)
         if reverse:
             return self._read_backward(self._last_window(start), chosen, allow_follower, wanted)
         reader = self._opener(allow_follower)("earliest" if start is None else start, None)
-        if wanted is not None:
-            reader.filter_by(wanted)
+        chosen.prepare_read(reader, wanted)
         return self._read_to_end(reader, chosen)
 
     @complete_read
@@ -185,6 +184,7 @@ class EventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
         allow_follower: bool = False,
     ) -> "lazy.Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -199,7 +199,7 @@ class EventStore:
         """
         from quorumlog.eventstore.subscription import Subscription
 
-        chosen = EventFilter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix, correlation_id)
         key = None if stream is None else stream_key(stream)
         return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
 
@@ -211,6 +211,7 @@ class EventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        correlation_id: str | None = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary.
 
@@ -218,7 +219,9 @@ class EventStore:
             TimedOut: there was none within ``timeout_s``.
             Closed: the store was closed.
         """
-        with self.subscribe(start, stream=stream, types=types, prefix=prefix) as subscription:
+        with self.subscribe(
+            start, stream=stream, types=types, prefix=prefix, correlation_id=correlation_id
+        ) as subscription:
             timer = None if timeout_s is None else Timer(argument(timeout_s), subscription.stop)
             if timer is not None:
                 timer.daemon = True
@@ -432,13 +435,13 @@ class EventStore:
     def forget_lost_keys(self) -> int:
         """Let all events whose keys the key file does not know count as erased.
 
-        Call this only if these keys are lost for good. It reads all events, and returns the number
-        of lost keys.
+        Call this only if these keys are lost for good. It reads all events with a subject, and
+        returns the number of lost keys.
         """
         count = 0
-        whole = self._log._open_reader("earliest")
-        for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
-            used = set(self._used_keys(start, end))
+        window = self._last_window(None)
+        while window.start < window.end:
+            used = set(self._used_keys(window))
             count += self._subjects.forget_lost(used)
         return count
 
@@ -488,7 +491,7 @@ class EventStore:
         """Yield the events of ``window`` and of all earlier positions, the newest first."""
         while window.start < window.end:
             end = window.end
-            for records in self._read_window(window, allow_follower, wanted):
+            for records in self._read_window(window, chosen, allow_follower, wanted):
                 events: Sequence[Event] | None = chosen.plain_events(records)
                 if events is None:
                     within = [record for record in chosen.select(records) if record.offset < end]
@@ -496,14 +499,13 @@ class EventStore:
                 yield [event for event in reversed(events) if event.position < end]
 
     def _read_window(
-        self, window: "Window", allow_follower: bool, wanted: ReadFilter | None
+        self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
     ) -> list[Sequence[VersionedRecord]]:
         """Return the result of ``window.advance``, or no pages if the window has changed."""
         try:
             reader = self._opener(allow_follower)(window.start, None)
             reader._end_at(window.end)
-            if wanted is not None:
-                reader.filter_by(wanted)
+            chosen.prepare_read(reader, wanted)
             while reader.offset < window.end and not window.is_full:
                 records = reader.read(wait=False)
                 if not records:
@@ -537,21 +539,24 @@ class EventStore:
         if subjects.is_checked:
             return
         with subjects.checking():
-            whole = self._log._open_reader("earliest")
-            for start, end in ranges_from_end(whole.offset, whole.end_offset, whole.losses):
-                subjects.check(self._used_keys(start, end))
-                if subjects.is_checked:
-                    break
+            window = self._last_window(None)
+            while window.start < window.end and not subjects.is_checked:
+                subjects.check(self._used_keys(window))
 
-    def _used_keys(self, start: int, end: int) -> list[UsedKey]:
-        """Return the subject keys that the events from position ``start`` to about ``end`` name."""
-        used: list[UsedKey] = []
-        # Retention may delete the oldest events in the meantime.
-        with suppress(OffsetOutOfRange):
-            reader = self._log._open_reader(start)
-            while reader.offset < end and (records := reader.read(wait=False)):
-                used += used_keys(records)
-        return used
+    def _used_keys(self, window: "Window") -> list[UsedKey]:
+        """Advance ``window``, and return the subject keys that its events name, oldest first."""
+        pages = self._read_window(window, SubjectFilter(self._types), False, None)
+        return used_keys(chain.from_iterable(reversed(pages)))
+
+    def _newest_position(self, first: int) -> int:
+        """Return the position of the newest event, or ``first`` if none follows that."""
+        window, chosen = self._last_window(None), EventFilter(self._types, None, "")
+        window.first = max(window.first, first)
+        while window.start < window.end:
+            for records in self._read_window(window, chosen, False, None):
+                if events := chosen.select(records):
+                    return events[-1].offset
+        return first
 
     def __enter__(self) -> "EventStore":
         return self

@@ -8,8 +8,8 @@ Each encrypted event has the id of its key, and a store for keys remembers the i
 it has deleted. So a key is present, forgotten or unknown. The keys belong to an event store if they
 know the key of its newest encrypted event.
 
-The event store checks this once, at the latest before it creates or deletes a key: it reads its log
-backwards (:func:`ranges_from_end`), and passes the keys of the events to :meth:`Subjects.check`.
+The event store checks this once, at the latest before it creates or deletes a key: it reads the
+events with a subject backwards, and passes their keys to :meth:`Subjects.check`.
 
 Release 0.2 did not record deletions. Its keys are *old*, which their ids show. If it has used the
 key file, an unknown old key is *doubtful*: it was either forgotten, or belongs to another file.
@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from numbers import Integral
 from os import PathLike
-from typing import Final, NamedTuple, cast
+from typing import NamedTuple, cast
 from uuid import UUID
 
 from quorumlog.errors import (
@@ -43,9 +43,6 @@ from quorumlog.eventstore.subject_keys import (
 from quorumlog.eventstore.translation import is_event
 from quorumlog.runtime.system import PathArgument, real_path
 from quorumlog.types import RecordData, VersionedRecord
-
-_FIRST_RANGE: Final = 64
-_MAX_RANGE: Final = 65_536
 
 
 class UsedKey(NamedTuple):
@@ -94,16 +91,6 @@ def check_is_name(subject: object) -> None:
             f"nothing was erased, because this {type(subject).__name__} names no subject with a "
             "key: call `forget` for each subject, with a str, UUID or int"
         )
-
-
-def ranges_from_end(start: int, end: int, losses: Sequence[range]) -> Iterator[tuple[int, int]]:
-    """Growing ranges of positions that cover ``[start, end)`` except ``losses``, newest first."""
-    from quorumlog.eventstore.lost_history import last_positions
-
-    size = _FIRST_RANGE
-    while positions := last_positions(start, end, size, losses):
-        yield positions.start, positions.stop
-        end, size = positions.start, min(4 * size, _MAX_RANGE)
 
 
 class Subjects:

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any
@@ -11,7 +11,7 @@ from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
-from quorumlog.eventstore.selection import EventFilter
+from quorumlog.eventstore.selection import EventFilter, type_selectors
 from quorumlog.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -36,7 +36,7 @@ class Subscription:
         events_of: Callable[[Sequence[VersionedRecord]], Sequence[Event]],
     ) -> None:
         """Use :meth:`EventStore.subscribe`."""
-        reader.wait_only_for(chosen.selectors)
+        chosen.prepare_subscription(reader)
         self._reader = reader
         self._events_of = events_of
         self._inbox = Inbox(chosen, reader.offset)
@@ -118,6 +118,10 @@ class Subscription:
     def is_stopped(self) -> bool:
         """Whether :meth:`stop` was called."""
         return self._cursor.is_stopped
+
+    def _need_only(self, types: Iterable[str], end: int) -> None:
+        """Before the position ``end``, events of other types may be omitted."""
+        self._reader._search_for([type_selectors(map(str.encode, types))], end)
 
     def _fill(self, timeout_s: float | None = None) -> None:
         """Wait until the cursor has an item, or the subscription has ended."""
@@ -269,6 +273,11 @@ class AsyncSubscription:
         """Whether :meth:`stop` was called."""
         return self._cursor.is_stopped
 
+    async def _need_only(self, types: Iterable[str], end: int) -> None:
+        """Before the position ``end``, events of other types may be omitted."""
+        reader, _ = self._opened or await self._open()
+        reader._search_for([type_selectors(map(str.encode, types))], end)
+
     async def _fill(self, timeout_s: float | None = None) -> None:
         """Wait until the cursor has an item, or the subscription has ended."""
         reader, inbox = self._opened or await self._open()
@@ -289,7 +298,7 @@ class AsyncSubscription:
 
     async def _open(self) -> tuple[AsyncRecordReader, Inbox]:
         reader = await self._open_reader()
-        reader.wait_only_for(self._chosen.selectors)
+        self._chosen.prepare_subscription(reader)
         self._opened = reader, Inbox(self._chosen, reader.offset)
         return self._opened
 

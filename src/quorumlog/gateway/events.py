@@ -107,9 +107,14 @@ class EventCalls:
             raise InvalidArgument(
                 f"a request may name {_MAX_TYPES} types, not {len(request.types)}"
             )
-        chosen = EventFilter(checked_types(None), request.types[:] or None, request.prefix)
+        chosen = EventFilter(
+            checked_types(None),
+            request.types[:] or None,
+            request.prefix,
+            request.correlation_id or None,
+        )
         reader, topic_id = await self._open_reader(request)
-        reader.wait_only_for(chosen.selectors)
+        chosen.prepare_subscription(reader)
 
         def response(position: int, events: Sequence[pb.Event] = ()) -> pb.ReadEventsResponse:
             return pb.ReadEventsResponse(

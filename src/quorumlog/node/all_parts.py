@@ -53,6 +53,7 @@ import quorumlog.log.format.kafka.translation
 import quorumlog.node.scrubbing
 import quorumlog.partition.record_counts
 import quorumlog.partition.scans
+import quorumlog.partition.searches
 import quorumlog.partition.table_log
 import quorumlog.partition.transaction_state
 import quorumlog.permissions.passwords

@@ -36,7 +36,8 @@ from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedB
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
-from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
+from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.store import DamagedIndex, Entry, Found, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
@@ -367,7 +368,7 @@ class PartitionKeyIndex:
                 if not entries:
                     return [], False
                 deletions = self._index.deletions
-                page = await self._read_page(entries)
+                page = await self.read_page(entries)
                 records, count = page.records, page.count
                 if len(records) < count and deletions != self._index.deletions:
                     continue  # it may have some of the records of one deletion, and lack the others
@@ -425,7 +426,20 @@ class PartitionKeyIndex:
         if self._is_closing or self.replica.log.is_closed:
             raise _closed() from error
 
-    async def _read_page(self, entries: Sequence[Entry]) -> PageReader:
+    def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
+        """As ``KeyIndex.find``, for any thread. If the index fails, the caller has to scan."""
+        try:
+            if self._damage is None:
+                found = self._index.find(selectors, offsets, limit)
+                if not self._is_closing:
+                    return found
+        except DamagedIndex as error:
+            self._damage = error
+        except StorageError:
+            pass
+        return Found(offsets, None)
+
+    async def read_page(self, entries: Sequence[Entry]) -> PageReader:
         """The records of the first ``entries``, from either the log or the bucket."""
         log = self.replica.log
         while entries[0].offset >= log.start_offset:

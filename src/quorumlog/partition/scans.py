@@ -55,13 +55,13 @@ class Scans:
 
     async def time_spans(self, log: Log, start: int, end: int) -> list[TimeSpan]:
         """As ``Log.time_spans``. The result is empty if the step has had no turn in time."""
-        return await self._in_turn(lambda: log.time_spans(start, end)) or []
+        return await self.in_turn(lambda: log.time_spans(start, end)) or []
 
     async def _run(self, start: int, scan: Callable[[], tuple[bytes, int]]) -> tuple[bytes, int]:
         """Run ``scan`` in its turn. Without a turn in time, return no batches and ``start``."""
-        return await self._in_turn(scan) or (b"", start)
+        return await self.in_turn(scan) or (b"", start)
 
-    async def _in_turn(self, step: Callable[[], T]) -> T | None:
+    async def in_turn(self, step: Callable[[], T]) -> T | None:
         """Return the result of ``step``, or None if it has had no turn in time."""
         try:
             async with asyncio.timeout(MAX_QUEUED_S):

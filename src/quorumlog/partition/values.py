@@ -102,7 +102,7 @@ class Fetch:
     log. The first batch may begin before the requested offset. The next request must begin at
     ``next_offset``, which also skips batches without records. ``high_watermark`` is where the
     partition ends for this reader (:class:`Isolation`). That may be before ``next_offset``.
-    ``is_plain`` is the promise of ``Fetched``.
+    ``is_plain`` is the promise of ``Fetched``. Before ``scan_end``, the reader's search is useless.
     """
 
     data: Buffer
@@ -111,6 +111,7 @@ class Fetch:
     high_watermark: int
     is_filtered: bool = False
     is_plain: bool = False
+    scan_end: int = 0
 
     def without_holes(self, offset: int) -> Buffer:
         """``data`` with a GAP batch for each range of removed offsets from ``offset`` on."""

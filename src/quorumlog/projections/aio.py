@@ -156,6 +156,10 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         all events are applied."""
         projection_loop = self._projection_loop
         async with self._store.subscribe(session.position or "earliest") as subscription:
+            with suppress(Closed):  # which ends the subscription too
+                # The newest event is read in any case, because its position is the one to store.
+                newest = await self._store._newest_position(subscription.position)
+                await subscription._need_only(self._handled_types, newest)
             while not projection_loop.wakeup.is_stopped:
                 try:
                     items = await subscription.next_batch(projection_loop.poll_s)

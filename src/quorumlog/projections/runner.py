@@ -166,6 +166,10 @@ class ProjectionRunner(RunnerBase[EventStore]):
         projection_loop = self._projection_loop
         subscription = self._subscription = self._store.subscribe(session.position or "earliest")
         with subscription:
+            with suppress(Closed):  # which ends the subscription too
+                # The newest event is read in any case, because its position is the one to store.
+                newest = self._store._newest_position(subscription.position)
+                subscription._need_only(self._handled_types, newest)
             while not projection_loop.wakeup.is_stopped:
                 try:
                     items = subscription.next_batch(projection_loop.poll_s)

@@ -180,6 +180,9 @@ class SyncTopicReader:
     def filter_by(self, wanted: ReadFilter) -> None:
         self._reader.filter_by(wanted)
 
+    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+        self._reader._search_for(conditions, end)
+
     def _end_at(self, offset: int) -> None:
         self._reader._end_at(offset)
 

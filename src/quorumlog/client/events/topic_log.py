@@ -60,6 +60,7 @@ from quorumlog.types import (
 if TYPE_CHECKING:
     from quorumlog.client.consuming.selection_feed import Slot
     from quorumlog.handlers.strays import Strays
+    from quorumlog.log.key_index.search import Searcher
 
 
 _WAIT_S: Final = 10.0
@@ -316,7 +317,8 @@ class TopicReader:
       readers of the client share (``consuming/selection_feed.py``). Without the feed, each append
       would be sent and decoded once for each of possibly thousands of subscriptions.
     - Otherwise it fetches all batches. It also does so to catch up with the start of its slot. In a
-      long read, the next fetch runs while the program handles the records of the last one.
+      long read, the next fetch runs while the program handles the records of the last one. With a
+      search, the node may omit the records that are not wanted.
 
     The slot has the selected records from ``slot.start`` on, which is None until the node knows the
     selectors. ``slot.end`` is set when the slot has ended, for example because its reader was away
@@ -355,6 +357,8 @@ class TopicReader:
         self._closed = closed
         self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
         self._wanted: ReadFilter | None = None
+        self._searcher: Searcher | None = None
+        self._has_end = False
         self._fetch_bytes = _FIRST_FETCH_BYTES
         self._ahead: _ReadAhead | None = None
         self._slot: Slot | None = None
@@ -366,8 +370,15 @@ class TopicReader:
 
     def filter_by(self, wanted: ReadFilter) -> None:
         self._wanted = wanted
+        self._has_end = True
+
+    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+        from quorumlog.log.key_index.search import Search, Searcher
+
+        self._searcher = Searcher(Search(conditions, end))
 
     def _end_at(self, offset: int) -> None:
+        self._has_end = True
         self.end_offset = min(offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
@@ -437,7 +448,7 @@ class TopicReader:
             records, next_place = await self._page(place, max_wait_s)
             if next_place == place:
                 wait_s -= max_wait_s
-            has_ended = self._wanted is not None and next_place.offset >= self.end_offset
+            has_ended = self._has_end and next_place.offset >= self.end_offset
             if records or has_ended or (next_place == place and wait_s <= 0):
                 return records, next_place
             place = next_place
@@ -573,9 +584,13 @@ class TopicReader:
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         fetched = await self._fetched_ahead(offset) or await self._request(offset, max_wait_s)
         records, next_offset = records_in(fetched.pages, offset)
+        if self._searcher is not None:
+            self._searcher.note_step(fetched.scan_end, has_records=bool(records))
         if self._fetch_bytes < DEFAULT_FETCH_BYTES:
             size_bytes = max(self._fetch_bytes, sum(page.size_bytes for page in fetched.pages))
             self._fetch_bytes = min(4 * size_bytes, DEFAULT_FETCH_BYTES)
+            if fetched.is_filtered and self._wanted is None:
+                self._fetch_bytes = DEFAULT_FETCH_BYTES  # a small search costs as much as a large
         elif offset < next_offset < self.end_offset:
             task = self._client._tasks.start(self._read_ahead(next_offset), "read-ahead")
             self._ahead = _ReadAhead(next_offset, task)
@@ -587,6 +602,9 @@ class TopicReader:
         request = fetch_request(
             self._topic, EVENT_PARTITION, offset, self._fetch_bytes, max_wait_s, self._wanted
         )
+        search = None if self._searcher is None else self._searcher.search_at(offset, self._wanted)
+        if search is not None:
+            search.add_to(request.search)
         fetch = partial(self._fetch_pages, request)
         return fetch() if max_wait_s else self._turns.run(fetch)
 

@@ -321,7 +321,7 @@ class ReadStreamResponse(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., version: _Optional[int] = ..., has_more: bool = ...) -> None: ...
 
 class ReadEventsRequest(_message.Message):
-    __slots__ = ("topic", "position", "latest", "follow", "topic_id", "stream", "prefix", "types")
+    __slots__ = ("topic", "position", "latest", "follow", "topic_id", "stream", "prefix", "types", "correlation_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
@@ -330,6 +330,7 @@ class ReadEventsRequest(_message.Message):
     STREAM_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     TYPES_FIELD_NUMBER: _ClassVar[int]
+    CORRELATION_ID_FIELD_NUMBER: _ClassVar[int]
     topic: str
     position: int
     latest: bool
@@ -338,7 +339,8 @@ class ReadEventsRequest(_message.Message):
     stream: str
     prefix: str
     types: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, topic: _Optional[str] = ..., position: _Optional[int] = ..., latest: bool = ..., follow: bool = ..., topic_id: _Optional[int] = ..., stream: _Optional[str] = ..., prefix: _Optional[str] = ..., types: _Optional[_Iterable[str]] = ...) -> None: ...
+    correlation_id: str
+    def __init__(self, topic: _Optional[str] = ..., position: _Optional[int] = ..., latest: bool = ..., follow: bool = ..., topic_id: _Optional[int] = ..., stream: _Optional[str] = ..., prefix: _Optional[str] = ..., types: _Optional[_Iterable[str]] = ..., correlation_id: _Optional[str] = ...) -> None: ...
 
 class ReadEventsResponse(_message.Message):
     __slots__ = ("events", "next_position", "topic_id", "is_caught_up")

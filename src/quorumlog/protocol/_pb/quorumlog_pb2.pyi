@@ -343,7 +343,7 @@ class Start(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., earliest: bool = ..., latest: bool = ...) -> None: ...
 
 class FetchRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "max_bytes", "max_wait_ms", "topic_id", "allow_follower", "omit_batches", "filter", "methods")
+    __slots__ = ("topic", "partition", "start", "max_bytes", "max_wait_ms", "topic_id", "allow_follower", "omit_batches", "filter", "methods", "search")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -354,6 +354,7 @@ class FetchRequest(_message.Message):
     OMIT_BATCHES_FIELD_NUMBER: _ClassVar[int]
     FILTER_FIELD_NUMBER: _ClassVar[int]
     METHODS_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
@@ -364,7 +365,21 @@ class FetchRequest(_message.Message):
     omit_batches: bool
     filter: FetchFilter
     methods: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., omit_batches: bool = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ...) -> None: ...
+    search: FetchSearch
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., omit_batches: bool = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., search: _Optional[_Union[FetchSearch, _Mapping]] = ...) -> None: ...
+
+class FetchSearch(_message.Message):
+    __slots__ = ("conditions", "end_offset")
+    class Condition(_message.Message):
+        __slots__ = ("selectors",)
+        SELECTORS_FIELD_NUMBER: _ClassVar[int]
+        selectors: _containers.RepeatedCompositeFieldContainer[Selector]
+        def __init__(self, selectors: _Optional[_Iterable[_Union[Selector, _Mapping]]] = ...) -> None: ...
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    conditions: _containers.RepeatedCompositeFieldContainer[FetchSearch.Condition]
+    end_offset: int
+    def __init__(self, conditions: _Optional[_Iterable[_Union[FetchSearch.Condition, _Mapping]]] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class FetchFilter(_message.Message):
     __slots__ = ("since_ms", "before_ms", "key", "contains")
@@ -379,7 +394,7 @@ class FetchFilter(_message.Message):
     def __init__(self, since_ms: _Optional[int] = ..., before_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., contains: _Optional[bytes] = ...) -> None: ...
 
 class FetchResponse(_message.Message):
-    __slots__ = ("batches", "next_offset", "log_start_offset", "high_watermark", "topic_partitions", "has_tail", "is_filtered", "has_allowance", "withheld_bytes")
+    __slots__ = ("batches", "next_offset", "log_start_offset", "high_watermark", "topic_partitions", "has_tail", "is_filtered", "has_allowance", "withheld_bytes", "scan_end_offset")
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
     LOG_START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -389,6 +404,7 @@ class FetchResponse(_message.Message):
     IS_FILTERED_FIELD_NUMBER: _ClassVar[int]
     HAS_ALLOWANCE_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SCAN_END_OFFSET_FIELD_NUMBER: _ClassVar[int]
     batches: bytes
     next_offset: int
     log_start_offset: int
@@ -398,7 +414,8 @@ class FetchResponse(_message.Message):
     is_filtered: bool
     has_allowance: bool
     withheld_bytes: int
-    def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., topic_partitions: _Optional[int] = ..., has_tail: bool = ..., is_filtered: bool = ..., has_allowance: bool = ..., withheld_bytes: _Optional[int] = ...) -> None: ...
+    scan_end_offset: int
+    def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., topic_partitions: _Optional[int] = ..., has_tail: bool = ..., is_filtered: bool = ..., has_allowance: bool = ..., withheld_bytes: _Optional[int] = ..., scan_end_offset: _Optional[int] = ...) -> None: ...
 
 class ConsumeRequest(_message.Message):
     __slots__ = ("topic", "partition", "start", "max_bytes", "follow", "topic_id", "filter", "methods", "max_lag_bytes", "allowance_bytes")
