@@ -70,7 +70,7 @@ def shares_of(
         end = begin + draft.record_count
         # `delta` is the number of records before this one in the joined batch.
         while next_keyed < len(records) and records[next_keyed].delta < end:
-            _, key, _, record_id = records[next_keyed]
+            _, key, _, record_id, _ = records[next_keyed]
             if by_key.setdefault(key, number) != number:
                 raise NotIndependent
             if record_id and by_id.setdefault(record_id, number) != number:
