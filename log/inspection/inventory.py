@@ -21,6 +21,7 @@ from quorumlog.log.segments.paths import (
     first_index_of,
     first_index_of_index,
     index_path_of,
+    is_positions_name,
     is_remade_name,
     is_times_name,
     segment_name,
@@ -197,7 +198,7 @@ def _sort_in(
             places[first_index] = SegmentFile(first_index, path, path, has_header=has_header)
         else:
             misplaced.setdefault(place, []).append(path)
-    elif compacted_range_of(name) is not None or is_times_name(name):
+    elif compacted_range_of(name) is not None or is_times_name(name) or is_positions_name(name):
         return
     elif first_index_of_index(name) is not None:
         inventory.indexes.add(path)

@@ -44,7 +44,12 @@ from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.opening.interrupted_operations import finish_interrupted, replace_segments
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_full
-from quorumlog.log.segments.index_files import build_index, remove_time_index, seal_of, write_index
+from quorumlog.log.segments.index_files import (
+    build_index,
+    remove_optional_files,
+    seal_of,
+    write_index,
+)
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.mark import MARKS_END, MarkPages
 from quorumlog.log.segments.paths import compacted_name, first_index_of, index_path_of, segment_name
@@ -201,11 +206,11 @@ class LogRepair:
             case Place():
                 self._place(action)
             case KeepAside():
-                remove_time_index(self._disk, action.path)
+                remove_optional_files(self._disk, action.path)
                 self.quarantine.move(index_path_of(action.path), action.sentence)
                 self.quarantine.move(action.path, action.sentence)
             case CutTail():
-                remove_time_index(self._disk, action.path)
+                remove_optional_files(self._disk, action.path)
                 self._cut(action)
             case WriteHeader():
                 self._write_header(action)

@@ -13,6 +13,7 @@ from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
+from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemDisk
 
@@ -54,3 +55,6 @@ def build_key_index(log: Log, path: str) -> None:
         for suffix in ("", "-wal", "-shm"):
             with suppress(OSError):
                 disk.remove(path + suffix)
+    positions = PositionWriter(log)
+    while positions.step():
+        pass

@@ -6,8 +6,9 @@ without a stored version is read with the version -1. Clients, nodes and embedde
 module in two ways:
 
 - To read a log in order, :class:`EncodedRecords` takes whole pages (``format/page.py``).
-- To read one key, :func:`read_entries` and :class:`PageReader` take entries of the key index, and
-  pick the records out of their batches, whose bodies they split in one call.
+- To read one key, :func:`read_entries` and :class:`PageReader` take entries of the key index. The
+  log returns single records where it has their positions. The others are picked out of their
+  batches, whose bodies are split in one call.
 
 Both leave each record as bytes until it is needed, because parsing is the expensive step. After
 compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
 
 EncodedRecord = tuple[bytes, int, int, int]
 """A message ``Record`` as it is stored, its offset, the time of its append, and its version."""
+
+Stored = Mapping[int, EncodedRecord | Batch]
+"""By offset, the record or its whole batch."""
 
 _Place = tuple[int | None, int, int, int]
 """As :data:`EncodedRecord`, with a number in place of the message. None: compaction removed it."""
@@ -138,7 +142,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
             raise InvalidBatch(
                 f"the batch header says {len(offsets)} records, but the body has {len(records)}"
             )
-        versions, _ = _versions_of(records, message.key_versions[:])
+        versions, _ = versions_by_record(records, message.key_versions[:])
         part = _Part(records, offsets, [header.timestamp_ms] * len(records), versions)
         wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
         self._add_part(part, wanted, len(plain))
@@ -195,7 +199,7 @@ def _part_of(joined: "Joined") -> _Part | None:
     try:
         message = parse_body_as(EncodedBatch, joined.body)
         records = message.records[:]
-        versions, is_exact = _versions_of(records, message.key_versions[:])
+        versions, is_exact = versions_by_record(records, message.key_versions[:])
     except InvalidBatch:
         return None
     if not is_exact or len(records) != len(joined.offsets):
@@ -203,7 +207,9 @@ def _part_of(joined: "Joined") -> _Part | None:
     return _Part(records, joined.offsets, joined.timestamps_ms, versions)
 
 
-def _versions_of(records: Sequence[bytes], stored: Sequence[int]) -> tuple[Sequence[int], bool]:
+def versions_by_record(
+    records: Sequence[bytes], stored: Sequence[int]
+) -> tuple[Sequence[int], bool]:
     """A version for each record, and whether ``stored`` has one for each key, or none at all."""
     if len(stored) == len(records):
         return stored, True
@@ -287,7 +293,7 @@ def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[lis
     """
     page = PageReader(entries)
     while page.count < len(entries):
-        page.read_some(log.batches_at)
+        page.read_some(log.records_at)
         yield page.take()
 
 
@@ -305,17 +311,44 @@ class PageReader:
         self.records: list[EncodedRecord] = []
         self.count = 0
         self._entries = entries
+        self._found: Stored = {}
         self._offsets = [entry.offset for entry in entries]
         self._size_bytes = self._parsed_bytes = 0
 
-    def read_some(self, find: Callable[[Sequence[int]], Mapping[int, Batch]]) -> bool:
-        """Add the records of one call of ``find``, which is like ``LogView.batches_at``. Returns
-        whether the page is complete. If ``find`` raises, nothing has changed."""
+    def read_some(self, find: Callable[[Sequence[int]], Stored]) -> bool:
+        """Add some records, with at most one call of ``find``, which is like
+        ``LogView.records_at``. Returns whether the page is complete. If ``find`` raises, nothing
+        has changed."""
         if self.count == len(self._entries):
             return True
-        stored, places = self._split_batches(
-            find(self._offsets[self.count : self.count + _STEP_BATCHES])
+        offset = self._offsets[self.count]
+        if offset not in self._found:
+            self._found = find(self._offsets[self.count : self.count + _STEP_BATCHES])
+        if isinstance(self._found[offset], Batch):
+            self._add_from_batches()
+        else:
+            self._add_records()
+        return (
+            self.count == len(self._entries)
+            or self._size_bytes >= PAGE_BYTES
+            or self._parsed_bytes >= _MAX_PARSED_BYTES
         )
+
+    def _add_records(self) -> None:
+        found = self._found
+        for version, offset, _ in self._entries[self.count : self.count + len(found)]:
+            record = found.get(offset)
+            if not isinstance(record, tuple) or self._size_bytes >= PAGE_BYTES:
+                return
+            encoded, _, timestamp_ms, stored_version = record
+            if version != stored_version and version != _NO_VERSION:
+                record = encoded, offset, timestamp_ms, version  # older than the key index
+            self.records.append(record)
+            self._size_bytes += len(encoded)
+            self.count += 1
+
+    def _add_from_batches(self) -> None:
+        stored, places = self._split_batches(self._found)
         for number, offset, timestamp_ms, version in places:
             self.count += 1
             if number is not None:
@@ -323,8 +356,7 @@ class PageReader:
                 self.records.append((record, offset, timestamp_ms, version))
                 self._size_bytes += len(record)
                 if self._size_bytes >= PAGE_BYTES:
-                    return True
-        return self.count == len(self._entries) or self._parsed_bytes >= _MAX_PARSED_BYTES
+                    return
 
     def take(self) -> list[EncodedRecord]:
         """Return ``records``, and begin a new page at the next entry."""
@@ -332,7 +364,7 @@ class PageReader:
         self._size_bytes = self._parsed_bytes = 0
         return records
 
-    def _split_batches(self, batches: Mapping[int, Batch]) -> tuple[Sequence[bytes], list[_Place]]:
+    def _split_batches(self, batches: Stored) -> tuple[Sequence[bytes], list[_Place]]:
         """All records in the batches of the next entries, and the places of these entries."""
         bodies: list[Buffer] = []
         places: list[_Place] = []
@@ -344,7 +376,8 @@ class PageReader:
             # The last batch has the offsets `[begin, end)`, and the records `[first, total)`.
             if not begin <= offset < end:
                 batch = batches.get(offset)
-                if batch is None or size_bytes >= max_bytes or len(bodies) == _STEP_BATCHES:
+                is_full = size_bytes >= max_bytes or len(bodies) == _STEP_BATCHES
+                if is_full or not isinstance(batch, Batch):
                     break
                 header = batch.header
                 begin, timestamp_ms = header.base_offset, header.timestamp_ms
@@ -379,7 +412,7 @@ def _stored_versions(body: Buffer, count: int) -> Sequence[int]:
         raise InvalidBatch(
             f"the batch header says {count} records, but the body has {len(message.records)}"
         )
-    return _versions_of(message.records, message.key_versions)[0]
+    return versions_by_record(message.records, message.key_versions)[0]
 
 
 def _number_among(deltas: Sequence[int], delta: int, first: int) -> int | None:

@@ -25,6 +25,7 @@ from quorumlog.log.segments.paths import (
     COMPACTED_SUFFIX,
     INDEX_SUFFIX,
     LIST_NAME,
+    POSITIONS_SUFFIX,
     REMADE_SUFFIX,
     SEGMENT_SUFFIX,
     TIMES_SUFFIX,
@@ -50,7 +51,14 @@ WHOLE_LOG: Final = LogOrigin(Index(1), Offset(0), Term(0), 0, Offset(0))
 """The start of a log from which nothing was deleted."""
 
 _STATE_SUFFIX: Final = ".state"
-_OF_THE_LOG: Final = (SEGMENT_SUFFIX, INDEX_SUFFIX, TIMES_SUFFIX, COMPACTED_SUFFIX, REMADE_SUFFIX)
+_OF_THE_LOG: Final = (
+    SEGMENT_SUFFIX,
+    INDEX_SUFFIX,
+    TIMES_SUFFIX,
+    POSITIONS_SUFFIX,
+    COMPACTED_SUFFIX,
+    REMADE_SUFFIX,
+)
 
 
 def commit_install(disk: Disk, directory: str) -> StateSnapshot:

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from quorumlog.errors import Corrupt
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.log.segments.index_files import remove_time_index
+from quorumlog.log.segments.index_files import remove_optional_files
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import (
     COMPACTED_SUFFIX,
@@ -184,14 +184,14 @@ def replace_segments(
     """
     for each in others:
         path = f"{directory}/{segment_name(each)}"
-        remove_time_index(disk, path)
+        remove_optional_files(disk, path)
         for obsolete in (index_path_of(path), path):
             with suppress(FileNotFoundError):
                 disk.remove(obsolete)
     target = f"{directory}/{segment_name(first_index)}"
     with suppress(FileNotFoundError):
         disk.remove(index_path_of(target))
-    remove_time_index(disk, target)
+    remove_optional_files(disk, target)
     # Otherwise the new name could be durable before the removals, and the old segments would remain
     # next to it.
     disk.sync_directory(directory)

@@ -122,7 +122,7 @@ def read_batches_at(
     with suppress(Corrupt, ProtocolError):
         found.update(_pick(opened, entry, last_index, sorted(offsets)))
     if offsets[0] not in found:
-        found[offsets[0]] = _batch_of(opened, *_walk_to(opened, entry, last_index, offsets[0]))
+        found[offsets[0]] = batch_of(opened, *_walk_to(opened, entry, last_index, offsets[0]))
     return found
 
 
@@ -153,13 +153,13 @@ def _pick(
             if not (has_offset and entry.index <= header.index <= last_index):
                 return
             size_bytes = HEADER_SIZE + header.body_length
-            batch = _batch_of(opened, begin + at, header, data[at : at + size_bytes])
+            batch = batch_of(opened, begin + at, header, data[at : at + size_bytes])
             at += size_bytes
             picked_bytes += size_bytes
         yield offset, batch
 
 
-def _batch_of(opened: OpenSegment, byte_position: int, header: BatchHeader, data: bytes) -> Batch:
+def batch_of(opened: OpenSegment, byte_position: int, header: BatchHeader, data: bytes) -> Batch:
     """The checked batch at ``byte_position``, where ``data`` was read. Raises Corrupt."""
     data = _whole(opened, data, byte_position, HEADER_SIZE + header.body_length)
     cipher = opened.cipher

@@ -11,7 +11,7 @@ Batches are numbered by *index*, and their records by *offset*.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
@@ -23,7 +23,7 @@ from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.lookup import Lookup
 from quorumlog.log.reading.reader import Fetched, Range, read_batches, read_headers, read_records
 from quorumlog.log.segments.cipher import encrypted_size, plain_header
-from quorumlog.log.segments.segment import DATA_START, header_before
+from quorumlog.log.segments.segment import DATA_START, MIN_LOCATED_BYTES, header_before
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.runtime.cached_reads import WouldBlock
@@ -31,6 +31,8 @@ from quorumlog.types import Buffer, Index, Offset, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanner
+    from quorumlog.log.key_index.reading import EncodedRecord
+    from quorumlog.log.positions.reader import Positions
 
 STREAM_BYTES: Final = 1024 * 1024
 """Size of the lists of batches when a whole log is read."""
@@ -52,6 +54,7 @@ class LogView:
         self._lookup = Lookup(state, files)
         self.used_scanner: Scanner | None = None
         """The scanner for filtered reads, if one was needed so far."""
+        self._positions: Positions | None = None
 
     @property
     def scanner(self) -> "Scanner":
@@ -64,6 +67,23 @@ class LogView:
             with self._state.lock:
                 self.used_scanner = self.used_scanner or created
         return self.used_scanner
+
+    @property
+    def needs_positions(self) -> bool:
+        """False: the log is too small to gain from position files."""
+        segments = self._layout.segments
+        return len(segments) > 1 or segments[0].end >= DATA_START + MIN_LOCATED_BYTES
+
+    @property
+    def positions(self) -> "Positions":
+        """The position files, which only a log with a key index needs."""
+        if self._positions is None:
+            from quorumlog.log.positions.reader import Positions
+
+            created = Positions(self._state, self._files, self._lookup)
+            with self._state.lock:
+                self._positions = self._positions or created
+        return self._positions
 
     def forget_hints(self) -> None:
         """Drop what is cached about the places and times of batches, after a truncation."""
@@ -312,6 +332,12 @@ class LogView:
                 offsets = [offset for offset in offsets if start <= offset < end]
             found = self._layout.tail.batches_at(offsets)
         return found or self._lookup.batches_at(offsets)
+
+    def records_at(self, offsets: Sequence[int]) -> "Mapping[int, EncodedRecord | Batch]":
+        """As ``batches_at`` for distinct, committed offsets, but with only the record wherever a
+        position file leads to it."""
+        found = self.positions.records_at(offsets) if self.needs_positions else None
+        return found or self.batches_at(offsets)
 
     def peek_batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
         """As ``batches_at`` for committed offsets, from memory and without a lock. Raises

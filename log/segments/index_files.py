@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.log.segments.paths import index_path_of, times_path_of
+from quorumlog.log.segments.paths import index_path_of, positions_path_of, times_path_of
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import SegmentHeader
@@ -63,7 +63,16 @@ def write_index(disk: Disk, segment_path: str, index: SparseIndex, seal: Seal) -
 
 def remove_time_index(disk: Disk, segment_path: str) -> bool:
     """Remove the time index of a segment. Return whether it had one."""
-    path = times_path_of(segment_path)
+    return _remove(disk, times_path_of(segment_path))
+
+
+def remove_optional_files(disk: Disk, segment_path: str) -> None:
+    """Remove the time index and the position file of a segment."""
+    remove_time_index(disk, segment_path)
+    _remove(disk, positions_path_of(segment_path))
+
+
+def _remove(disk: Disk, path: str) -> bool:
     if not disk.exists(path):
         return False
     with suppress(FileNotFoundError):

@@ -8,6 +8,7 @@ from quorumlog.types import Index
 SEGMENT_SUFFIX: Final = ".log"
 INDEX_SUFFIX: Final = ".index"
 TIMES_SUFFIX: Final = ".times"
+POSITIONS_SUFFIX: Final = ".positions"
 COMPACTED_SUFFIX: Final = ".compacted"
 REMADE_SUFFIX: Final = ".remade"
 LIST_NAME: Final = "segments.list"
@@ -86,6 +87,21 @@ def lone_time_indexes(names: Sequence[str]) -> list[str]:
     """The time indexes among ``names`` whose segment is not among them."""
     expected = set(map(times_path_of, names))
     return [name for name in names if is_times_name(name) and name not in expected]
+
+
+def positions_path_of(segment_path: str) -> str:
+    """The path of the position file of the segment at ``segment_path``."""
+    return segment_path.removesuffix(SEGMENT_SUFFIX) + POSITIONS_SUFFIX
+
+
+def is_positions_name(name: str) -> bool:
+    return name[_DIGITS:] == POSITIONS_SUFFIX and _are_digits(name[:_DIGITS])
+
+
+def lone_position_files(names: Sequence[str]) -> list[str]:
+    """The position files among ``names`` whose segment is not among them."""
+    expected = set(map(positions_path_of, names))
+    return [name for name in names if is_positions_name(name) and name not in expected]
 
 
 def compacted_name(first_index: int, next_index: int) -> str:

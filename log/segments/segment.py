@@ -14,7 +14,7 @@ its last batch.
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.format.batch import BatchHeader
@@ -34,6 +34,23 @@ PREALLOCATION_STEP_BYTES: Final = 64 * 1024
 RESERVED_BYTES: Final = DATA_START + PREALLOCATION_STEP_BYTES
 """Size of a new segment file."""
 
+MIN_LOCATED_BYTES: Final = 32 * 1024
+"""The active segment gets rows in its position file when this much of it has none."""
+
+
+class Located(NamedTuple):
+    """The batches of a segment that have rows in its position file (``positions/file.py``).
+
+    Attributes:
+        next_index, end: the index and the byte position after them.
+        seed: ties the checksums of the rows to the segment.
+    """
+
+    offsets: range
+    next_index: int
+    end: int
+    seed: int
+
 
 class Segment:
     """The state of a segment in memory, whether its file exists yet or not.
@@ -52,6 +69,7 @@ class Segment:
         index: its sparse index. None if it can be loaded from its file. After the segment is
             sealed, the index is replaced but never changed.
         is_sealed: a later segment is on disk, so nothing is appended to this one.
+        located: what its position file covers. None: not known yet.
     """
 
     __slots__ = (
@@ -63,6 +81,7 @@ class Segment:
         "index",
         "is_sealed",
         "key_id",
+        "located",
         "mark",
         "path",
     )
@@ -78,6 +97,7 @@ class Segment:
         self.key_id: str | None = None
         self.index: SparseIndex | None = None
         self.is_sealed = False
+        self.located: Located | None = None
 
     @staticmethod
     def new(path: str, header: SegmentHeader, index: SparseIndex) -> "Segment":

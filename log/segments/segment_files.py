@@ -21,6 +21,7 @@ from quorumlog.log.segments.disk_errors import (
 )
 from quorumlog.log.segments.index_files import build_index, load_index, seal_of, write_index
 from quorumlog.log.segments.mark import MarkPages
+from quorumlog.log.segments.paths import positions_path_of
 from quorumlog.log.segments.scan import header_at
 from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
@@ -49,6 +50,7 @@ class OpenSegment:
     Attributes:
         file: the open file.
         header: the header in the file.
+        positions: its position file, once a read has needed that.
         by_index, by_offset: the byte positions where reads ended, by the next index and the next
             offset. A sequential read needs no search. They are cleared when the log is truncated.
         index: the sparse index while it is in memory. It is dropped, together with the hints, after
@@ -66,6 +68,7 @@ class OpenSegment:
         "is_dropped",
         "is_pinned",
         "path",
+        "positions",
         "readers",
     )
 
@@ -74,6 +77,7 @@ class OpenSegment:
         self.path = path
         self.file = file
         self.header = header
+        self.positions: File | None = None
         self.by_index: dict[int, Entry] = {}
         self.by_offset: dict[int, Entry] = {}
         self.index: SparseIndex | None = None
@@ -108,6 +112,11 @@ class OpenSegment:
     def forget_hints(self) -> None:
         # New dicts, because a reader may be using the old ones.
         self.by_index, self.by_offset = {}, {}
+
+    def close_files(self) -> None:
+        if self.positions is not None:
+            self.positions.close()
+        self.file.close()
 
     def __enter__(self) -> "OpenSegment":
         return self
@@ -209,6 +218,18 @@ class SegmentFiles:
             self.keep_warm(opened)
         return index
 
+    def open_positions(self, opened: OpenSegment) -> File:
+        """Open the position file of an acquired segment, to be closed with it. Raises OSError."""
+        file = self.disk.open_readonly(positions_path_of(opened.path))
+        with self._lock:
+            kept = opened.positions = opened.positions or file
+            evicted = self._over_limit()
+        if kept is not file:
+            file.close()
+        for each in evicted:
+            self._drop(each)
+        return kept
+
     def keep_warm(self, opened: OpenSegment) -> None:
         """Allow ``opened`` to keep its index and hints. The least recently used file may lose its
         own."""
@@ -228,7 +249,7 @@ class SegmentFiles:
             opened.readers -= 1
             is_last = opened.is_dropped and not opened.readers
         if is_last:
-            opened.file.close()
+            opened.close_files()
 
     def adopt(self, segment: Segment, file: File) -> OpenSegment:
         """From now on, read ``segment`` from ``file``, which will be renamed to its path.
@@ -343,7 +364,7 @@ class SegmentFiles:
             self._warm.pop(opened, None)
             is_idle = not opened.readers
         if is_idle:
-            opened.file.close()
+            opened.close_files()
 
     def _load_index(self, opened: OpenSegment, last_index: int) -> SparseIndex:
         seal = seal_of(opened.header, last_index, opened.file.size_bytes())

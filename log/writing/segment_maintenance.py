@@ -13,7 +13,7 @@ from quorumlog.log.memory.state import LogState
 from quorumlog.log.opening.interrupted_operations import replace_segments
 from quorumlog.log.opening.segment_list import forget_list
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.log.segments.index_files import remove_time_index
+from quorumlog.log.segments.index_files import remove_optional_files
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import compacted_name, first_indexes_of, index_path_of
 from quorumlog.log.segments.scan import header_at
@@ -434,7 +434,7 @@ class SegmentMaintenance:
         """Remove a segment durably. The oldest is removed first, so a crash leaves the end of the
         log."""
         self._files.forget(path)
-        remove_time_index(self._disk, path)
+        remove_optional_files(self._disk, path)
         for obsolete in (index_path_of(path), path):
             with suppress(FileNotFoundError):
                 self._disk.remove(obsolete)

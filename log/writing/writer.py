@@ -35,7 +35,12 @@ from quorumlog.log.segments.disk_errors import (
     is_interruption,
     lacks_descriptor,
 )
-from quorumlog.log.segments.index_files import remove_time_index, seal_of, write_index
+from quorumlog.log.segments.index_files import (
+    remove_optional_files,
+    remove_time_index,
+    seal_of,
+    write_index,
+)
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import index_path_of, parent_of, remade_name
 from quorumlog.log.segments.segment import (
@@ -356,7 +361,7 @@ class SegmentWriter:
             path = work.removed[number].path
             if number:
                 self._update_limits(work.removed[number - 1].path)
-            remove_time_index(self._disk, path)
+            remove_optional_files(self._disk, path)
             self._remove(index_path_of(path))
             self._remove(path)
             self._sync_directory()

@@ -41,7 +41,10 @@ from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import check_records, decode_records, encode_body
 from quorumlog.log.format.runs import MIN_BATCHES, find_run
 from quorumlog.log.hard_state import HardState, HardStateFile
+from quorumlog.log.key_index.reading import EncodedRecord, read_entries
+from quorumlog.log.key_index.store import Entry
 from quorumlog.log.log import Log
+from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import (
     compacted_name,
@@ -186,6 +189,42 @@ def _check_time_index(data: bytes) -> None:
     log.scanner.forget()
     expect(log.scan(0, 3, ReadFilter(1002)).offset > 0, "a scan advances with any index")
     expect(log.scan_backward(0, 3, ReadFilter(1002)).offset < 3, "it also does backwards")
+
+
+_POSITIONS_PATH: Final = f"{DIRECTORY}/{1:020d}.positions"
+_ENTRIES: Final = [Entry(-1, Offset(offset), False) for offset in range(6)]
+
+
+def _read_by_offsets(log: Log) -> list[EncodedRecord]:
+    return [record for page in read_entries(log, _ENTRIES) for record in page]
+
+
+@cache
+def _located() -> tuple[SimDisk, list[EncodedRecord]]:
+    """A closed log with a position file, and its records."""
+    disk = SimDisk(Random(0))
+    log = open_log(disk)
+    append(log, 3, values=[b"a", b"b"])
+    records = _read_by_offsets(log)
+    log.advance_commit_floor(3)
+    log.roll()
+    log.flush()
+    PositionWriter(log).step()
+    log.close()
+    return disk, records
+
+
+def _check_positions(data: bytes) -> None:
+    intact, records = _located()
+    disk = intact.copy()
+    file = disk.open(_POSITIONS_PATH)
+    file.truncate(0)
+    file.write_at(0, [data])
+    log = open_log(disk)
+    expect(_read_by_offsets(log) == records, "no position file changes a record")
+    writer = PositionWriter(log)
+    expect(not all(writer.step() for _ in range(20)), "its repair ends")
+    expect([*log.records_at(range(6)).values()] == records, "all rows are valid then")
 
 
 def _header_for(body: bytes, record_count: int) -> BatchHeader:
@@ -403,6 +442,7 @@ STORAGE_TARGETS: Final = (
         lambda: [_indexed()[2]],
         repair_batches,
     ),
+    Target("positions", _check_positions, (), lambda: [_located()[0].content(_POSITIONS_PATH)]),
     Target("hard-state", _check_hard_state, (Corrupt,), _hard_states, _repair_hard_state),
     Target("state-snapshot", _check_state, (Corrupt,), _states, repair_state),
     Target(

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -54,14 +55,14 @@ class Cold(Brokers):
         return read() if result is None else result.result()
 
     def evict_records(self):
-        batches_at = self.replica.log.batches_at
-
-        def from_disk(offsets):
+        def from_disk(read, offsets):
             if not may_block():
                 raise WouldBlock
-            return batches_at(offsets)
+            return read(offsets)
 
-        self.replica.log.batches_at = from_disk
+        log = self.replica.log
+        log.batches_at = partial(from_disk, log.batches_at)
+        log.records_at = partial(from_disk, log.records_at)
 
     async def held(self, call):
         task = asyncio.ensure_future(call)

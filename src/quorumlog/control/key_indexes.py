@@ -18,6 +18,7 @@ from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_pages import KeyPages
+from quorumlog.partition.position_files import PositionFiles
 from quorumlog.ports import Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -132,6 +133,7 @@ class KeyIndexReconciler:
         self._has_descriptors = has_descriptors
         self._executor = executor
         self._reader = reader
+        self._positions = PositionFiles(executor)
         self._pages = KeyPages()
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
@@ -164,6 +166,8 @@ class KeyIndexReconciler:
             await self._remove_unused(assigned)
         for index in self.indexes.values():
             index.advance()
+        if not self._host.is_read_only:  # its writes would stay in memory
+            self._positions.follow(index.replica.log for index in self.indexes.values())
         if not assigned:
             return None
         return _FOLLOW_S if len(self.indexes) == len(assigned) else _OPEN_RETRY_S
@@ -173,6 +177,7 @@ class KeyIndexReconciler:
         return lacks_space(self._failures.get(group))
 
     async def close(self) -> None:
+        await self._positions.close()
         while self.indexes:
             _, index = self.indexes.popitem()
             await index.close()

@@ -48,6 +48,7 @@ from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_vers
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import DamagedIndex, Found, KeyStore
 from quorumlog.log.log import Log
+from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import (
@@ -69,6 +70,11 @@ _ADVANCE_S: Final = 0.2
 _MAX_HELD_RECORDS: Final = 20_000
 """If more records wait in memory for the index, the next append advances it. The thread of the
 index may be slower than the threads that append."""
+
+_POSITION_STEPS: Final = 16
+"""Steps of writing position files, after which the index comes first again."""
+_LAST_POSITION_STEPS: Final = 4
+"""Those at the close, for the newest records. A short program may never give the thread time."""
 
 _FIRST_PAGE: Final = 32
 _MAX_PAGE: Final = 512
@@ -142,6 +148,7 @@ class KeyedLog:
         """Shared by the threads that arrive during one flush. Each round replaces it."""
         self._appending = Lock()
         """Held by the thread that carries out the appends of the others."""
+        self._positions = PositionWriter(log)
         self._thread = Syncer(self._advance_quietly, _ADVANCE_S)
         # The store may be behind the log, or new.
         self._thread.written()
@@ -158,6 +165,7 @@ class KeyedLog:
     def close(self) -> None:
         self._is_closed = True
         self._index.close()
+        self._write_positions(_LAST_POSITION_STEPS)
 
     def submit(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
@@ -368,6 +376,8 @@ class KeyedLog:
                 if reverse:
                     return
                 continue
+            if self._positions.is_due:  # after a damaged row, or a compaction
+                self._thread.written()
             if len(entries) < page:
                 return
             version = entries[-1].version + (-1 if reverse else 1)
@@ -442,6 +452,12 @@ class KeyedLog:
         except (QuorumlogError, OSError) as error:
             # The next append or read tries again, and reports the error.
             _log.warning("key_index_not_advanced", error=str(error))
+        if self._write_positions(_POSITION_STEPS):
+            self._thread.written()
+
+    def _write_positions(self, max_steps: int) -> bool:
+        """Returns whether more steps are needed."""
+        return all(self._positions.step() for _ in range(max_steps))
 
 
 def _take_all(queue: deque[KeyedAppend]) -> list[KeyedAppend]:

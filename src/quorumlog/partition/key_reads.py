@@ -1,8 +1,9 @@
 """Reads the records of one key from the local log, without blocking the event loop.
 
-The events of a stream are usually scattered, each in a batch of its own. Cached batches are read in
-the loop, in steps. At the first one that needs the disk, several threads read the next ones
-together. An *entry* is one version of the key with the offset of its record.
+The events of a stream are usually scattered. Those in the page cache are read in the loop, in
+steps. At the first one that needs the disk, several threads read the next ones together. Where the
+kernel does not tell what it has cached, one thread reads the whole page. An *entry* is one version
+of the key with the offset of its record.
 """
 
 from collections.abc import Sequence
@@ -11,18 +12,18 @@ from math import ceil
 from typing import Final
 
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.key_index.reading import PageReader
+from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock, cached
+from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.runtime.tasks import together
 
 _THREADS: Final = 4
 _ENTRIES_PER_THREAD: Final = 16
 _BYTES_PER_THREAD: Final = 512 * 1024
-"""A thread reads no further batch at this size."""
+"""A thread reads no further record or batch at this size."""
 
 
 async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReader:
@@ -33,51 +34,67 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
         Corrupt, StorageError, LogFenced, Closed
     """
     page = PageReader(entries)
-    loaded: dict[int, Batch] = {}
+    loaded: Stored = {}
     per_thread = _ENTRIES_PER_THREAD
 
-    def find(offsets: Sequence[int]) -> dict[int, Batch]:
-        return loaded if offsets[0] in loaded else replica.log.batches_at(offsets)
+    def find(offsets: Sequence[int]) -> Stored:
+        return loaded if offsets[0] in loaded else replica.log.records_at(offsets)
 
     while True:
         try:
             if cached(partial(page.read_some, find)):
                 return page
+        except CacheUnknown:
+            return await replica.reads.in_thread(partial(completed, replica.log, page))
         except WouldBlock:
             pass
         else:
             await defer_if_long(Work.READ)
             continue
         loaded = await _load(replica, entries[page.count : page.count + _THREADS * per_thread])
-        largest_bytes = max(batch.size_bytes for batch in loaded.values())
+        largest_bytes = max(1, *map(_size_of, loaded.values()))
         per_thread = min(ceil(_BYTES_PER_THREAD / largest_bytes), _ENTRIES_PER_THREAD)
         await defer(Work.READ)
 
 
-async def _load(replica: Replica, entries: Sequence[Entry]) -> dict[int, Batch]:
-    """The batches of the first entry and of most others, by the offsets of the entries."""
+def completed(log: ReadableLog, page: PageReader) -> PageReader:
+    """Read the rest of ``page``. Blocks, and raises as :func:`read_from_log`."""
+    while not page.read_some(log.records_at):
+        pass
+    return page
+
+
+async def _load(replica: Replica, entries: Sequence[Entry]) -> Stored:
+    """What the log has for the first entry and for most others."""
     offsets = [entry.offset for entry in entries]
     # Consecutive records share their batch or their disk block, which one thread reads once.
     are_consecutive = abs(offsets[-1] - offsets[0]) < len(offsets)
     count = len(offsets) if are_consecutive else ceil(len(offsets) / _THREADS)
     reads = [
-        partial(_batches_at, replica.log, offsets[first : first + count])
+        partial(_records_at, replica.log, offsets[first : first + count])
         for first in range(0, len(offsets), count)
     ]
     async with together() as group:
         tasks = [group.create_task(replica.reads.in_thread(read)) for read in reads]
-    return {offset: batch for task in tasks for offset, batch in task.result().items()}
+    return {offset: stored for task in tasks for offset, stored in task.result().items()}
 
 
-def _batches_at(log: ReadableLog, offsets: Sequence[int]) -> dict[int, Batch]:
-    found: dict[int, Batch] = {}
+def _records_at(log: ReadableLog, offsets: Sequence[int]) -> Stored:
+    found: dict[int, EncodedRecord | Batch] = {}
     last, size_bytes = None, 0
     for number, offset in enumerate(offsets):
         if offset not in found:
             if size_bytes >= _BYTES_PER_THREAD:
                 break
-            found |= log.batches_at(offsets[number:])
+            found |= log.records_at(offsets[number:])
         if found[offset] is not last:
             last = found[offset]
-            size_bytes += last.size_bytes
+            size_bytes += _size_of(last)
     return found
+
+
+def _size_of(stored: EncodedRecord | Batch) -> int:
+    if isinstance(stored, Batch):
+        return stored.size_bytes
+    encoded, _, _, _ = stored
+    return len(encoded)

@@ -4,6 +4,7 @@ This is a mode of the calling thread, like ``O_NONBLOCK`` for all its files. So 
 event loop and a file needs no second form, and only the implementations of ``Disk`` ask for it.
 """
 
+import errno
 import io
 import os
 import threading
@@ -16,10 +17,16 @@ _NO_WAIT: Final[int | None] = getattr(os, "RWF_NOWAIT", None)
 """Only Linux has it, and not in a Python that was built for an old glibc, as on conda-forge."""
 _MAX_BYTES: Final = 2 * 1024 * 1024
 """To copy more takes too long for an event loop."""
+_MAX_COPIED_BYTES: Final = 16 * 1024
+"""Up to this size, a second copy is cheaper than a buffer that needs none."""
 
 
 class WouldBlock(Exception):
     """The read needs the disk. This is no OSError, so that no code takes it for a disk failure."""
+
+
+class CacheUnknown(WouldBlock):
+    """The system does not tell what its page cache has, so every read of this file raises."""
 
 
 class _Thread(threading.local):
@@ -45,17 +52,25 @@ def may_block() -> bool:
 
 def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> bytes:
     """As ``File.read_at``, if the page cache has all the bytes. Otherwise raises WouldBlock."""
-    if _NO_WAIT is None or size_bytes > _MAX_BYTES:
+    if _NO_WAIT is None:
+        raise CacheUnknown
+    if size_bytes > _MAX_BYTES:
         raise WouldBlock
-    # Unlike a bytearray, this buffer becomes bytes without a copy.
-    data = io.BytesIO(bytes(size_bytes))
     try:
-        with data.getbuffer() as buffer:
-            got = os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
-    except OSError:
-        # Also if the file system does not support the flag. A blocking read reports real errors.
-        raise WouldBlock from None
+        if size_bytes <= _MAX_COPIED_BYTES:
+            small = bytearray(size_bytes)
+            got = os.preadv(descriptor, [small], byte_position, _NO_WAIT)
+            data = bytes(small if got == size_bytes else small[:got])
+        else:
+            # Unlike a bytearray, this buffer becomes bytes without a copy.
+            large = io.BytesIO(bytes(size_bytes))
+            with large.getbuffer() as buffer:
+                got = os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
+            large.truncate(got)
+            data = large.getvalue()
+    except OSError as error:
+        # A blocking read reports real errors.
+        raise CacheUnknown if error.errno == errno.EOPNOTSUPP else WouldBlock from None
     if got < size_bytes and byte_position + got < os.fstat(descriptor).st_size:
         raise WouldBlock
-    data.truncate(got)
-    return data.getvalue()
+    return data

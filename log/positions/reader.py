@@ -1,0 +1,211 @@
+"""Reads single records with the position files: first the row of an offset, then its record.
+
+This never reports corruption. Where a row is missing or does not match, it stops, and the caller
+reads the whole batch, whose own checksum decides.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.errors import Corrupt, ProtocolError, QuorumlogError
+from quorumlog.log.format.batch import (
+    ENCRYPTION_OVERHEAD_BYTES,
+    HEADER_SIZE,
+    INTACT_CRC,
+    MAX_BODY_BYTES,
+    TRANSACTIONAL,
+    Batch,
+    decode_header,
+)
+from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.positions.file import (
+    CRC_BITS,
+    HEAD_BYTES,
+    ROW_BYTES,
+    ROW_FIELDS,
+    WHOLE_BATCH,
+    nothing_located,
+    read_located,
+)
+from quorumlog.log.reading.lookup import Lookup
+from quorumlog.log.reading.reader import batch_of
+from quorumlog.log.segments.disk_errors import is_interruption
+from quorumlog.log.segments.segment import DATA_START, MIN_LOCATED_BYTES, Located, Segment
+from quorumlog.log.segments.segment_files import OpenSegment, SegmentFiles
+from quorumlog.ports import File
+from quorumlog.runtime.cached_reads import WouldBlock
+
+Found = dict[int, EncodedRecord | Batch]
+
+_MAX_FOUND_BYTES: Final = 256 * 1024
+"""A call takes no further record at this size, and no read for several records is larger."""
+_NEAR_BYTES: Final = 4096
+"""Rows or records with less than this between them share a read."""
+_NEAR_OFFSETS: Final = _NEAR_BYTES // ROW_BYTES
+_MAX_STORED_BYTES: Final = HEADER_SIZE + MAX_BODY_BYTES + ENCRYPTION_OVERHEAD_BYTES
+_MAX_SUSPECTS: Final = 64
+
+
+class _BadRow(Exception):
+    """The row of the next offset is damaged, or the record is damaged or removed."""
+
+
+class Positions:
+    """The position files of one log. Any thread may read.
+
+    Attributes:
+        suspects: some offsets whose rows have failed. The ``PositionWriter`` takes them out.
+    """
+
+    def __init__(self, state: LogState, files: SegmentFiles, lookup: Lookup) -> None:
+        self.state = state
+        self.files = files
+        self.lookup = lookup
+        self.suspects: set[int] = set()
+
+    @property
+    def last_final_index(self) -> int:
+        """The batches through this one are in their segments, and are never truncated."""
+        return min(self.state.commit_floor, self.state.layout.written_index)
+
+    def records_at(self, offsets: Sequence[int]) -> Found:
+        """As ``LogView.records_at``, up to the first offset without a usable row."""
+        found: Found = {}
+        room_bytes = _MAX_FOUND_BYTES
+        count = -1
+        try:
+            while count < len(found) < len(offsets) and room_bytes > 0:
+                count = len(found)
+                room_bytes = self._read_segment(offsets, found, room_bytes)
+        except _BadRow:
+            if len(self.suspects) < _MAX_SUSPECTS:
+                self.suspects.add(offsets[len(found)])
+        except WouldBlock:
+            if not found:
+                raise
+        except QuorumlogError:
+            pass  # the read of the batch raises it again, after the records before it
+        return found
+
+    def _read_segment(self, offsets: Sequence[int], found: Found, room_bytes: int) -> int:
+        """Add the next records, as far as they are in one segment. Returns the remaining room."""
+        offset = offsets[len(found)]
+        segment = self.lookup.segment_at(offset)
+        located = segment.located
+        if located is None:
+            may_have_rows = segment.is_sealed or segment.end >= DATA_START + MIN_LOCATED_BYTES
+            if not may_have_rows or segment.first_index > self.last_final_index:
+                return room_bytes
+        elif offset not in located.offsets:
+            return room_bytes
+        opened = self.lookup.acquire(segment)
+        if opened is None:
+            return room_bytes
+        with opened:
+            located = located or self._load(segment, opened)
+            readable = located.offsets
+            if offset not in readable:
+                return room_bytes
+            if readable.start < self.state.start_offset:
+                readable = range(self.state.start_offset, readable.stop)
+            try:
+                file = opened.positions or self.files.open_positions(opened)
+                return _read(file, opened, located, readable, offsets, found, room_bytes)
+            except OSError as error:
+                if is_interruption(error):
+                    raise
+                raise _BadRow from error
+
+    def _load(self, segment: Segment, opened: OpenSegment) -> Located:
+        """Find out what the file has, before the writer has come to this segment."""
+        final_index = self.last_final_index
+        try:
+            located = read_located(opened.positions or self.files.open_positions(opened), opened)
+        except FileNotFoundError:
+            located = nothing_located(opened.header)
+        if located.next_index > final_index + 1:
+            # After a crash, the commit floor is lower for a while.
+            return nothing_located(opened.header)
+        with self.state.lock:
+            segment.located = segment.located or located
+            return segment.located
+
+
+def _read(
+    file: File,
+    opened: OpenSegment,
+    located: Located,
+    readable: range,
+    offsets: Sequence[int],
+    found: Found,
+    room_bytes: int,
+) -> int:
+    """Add the next records while they are ``readable``. Returns the remaining room."""
+    read_rows, read_data, unpack = file.read_at, opened.file.read_at, ROW_FIELDS.unpack_from
+    base_offset, seed, end = located.offsets.start, located.seed, located.end
+    is_plain = opened.header.key is None  # otherwise only a whole batch is authenticated
+    first, count = len(found), len(offsets)
+    batch: Batch | None = None
+    while first < count and offsets[first] in readable:
+        stop = first + 1
+        while (
+            stop < count
+            and abs(offsets[stop] - offsets[stop - 1]) <= _NEAR_OFFSETS
+            and offsets[stop] in readable
+        ):
+            stop += 1
+        near, first = offsets[first:stop], stop
+        low, high = (near[0], near[-1]) if near[0] <= near[-1] else (near[-1], near[0])
+        rows_bytes = (high + 1 - low) * ROW_BYTES
+        rows = read_rows(HEAD_BYTES + (low - base_offset) * ROW_BYTES, rows_bytes)
+        if len(rows) < rows_bytes:
+            raise _BadRow
+        begin, data = _read_together(opened.file, rows, len(near), end) if low < high else (0, b"")
+        for offset in near:
+            at = (offset - low) * ROW_BYTES
+            row = rows[at : at + ROW_BYTES]
+            position, size, timestamp_ms, version = unpack(row)
+            if batch is not None and batch.header.base_offset <= offset < batch.header.next_offset:
+                found[offset] = batch
+                continue
+            if room_bytes <= 0:
+                return 0
+            if not DATA_START < position + size <= end or size > _MAX_STORED_BYTES:
+                raise _BadRow
+            at = position - begin
+            stored = data[at : at + size] if data else read_data(position, size)
+            room_bytes -= size
+            if version == WHOLE_BATCH and crc32c(row, seed) == INTACT_CRC:
+                batch = _whole_batch(opened, position, stored, offset)
+                if batch.header.flags & TRANSACTIONAL:
+                    return 0  # only `batches_at` hides aborted records
+                found[offset] = batch
+            elif is_plain and crc32c(row, crc32c(stored, seed + offset & CRC_BITS)) == INTACT_CRC:
+                found[offset] = stored, offset, timestamp_ms, version
+            else:
+                raise _BadRow
+    return room_bytes
+
+
+def _read_together(segment: File, rows: bytes, count: int, end: int) -> tuple[int, bytes]:
+    """The bytes from the record of the first row through that of the last, and their position. No
+    bytes if the ``count`` wanted records are too far apart. The rows are not verified yet."""
+    begin, _, _, _ = ROW_FIELDS.unpack_from(rows)
+    last, size, _, _ = ROW_FIELDS.unpack_from(rows, len(rows) - ROW_BYTES)
+    limit = min(end, begin + count * _NEAR_BYTES, begin + _MAX_FOUND_BYTES)
+    if DATA_START <= begin < last + size <= limit:
+        return begin, segment.read_at(begin, last + size - begin)
+    return 0, b""
+
+
+def _whole_batch(opened: OpenSegment, position: int, stored: bytes, offset: int) -> Batch:
+    try:
+        header = decode_header(stored, 0)
+        if header.base_offset <= offset < header.next_offset:
+            return batch_of(opened, position, header, stored)
+    except (ProtocolError, Corrupt) as error:
+        raise _BadRow from error
+    raise _BadRow
