@@ -452,6 +452,8 @@ class TopicReader:
             if records or has_ended or (next_place == place and wait_s <= 0):
                 return records, next_place
             place = next_place
+            if self._searcher is not None:
+                self._place = place  # or a program that cancels each read early would never advance
 
     async def _read_selected(
         self, place: _Place, wait_s: float
