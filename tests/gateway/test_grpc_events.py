@@ -138,3 +138,14 @@ async def test_a_subscription_with_much_to_read_waits_for_memory(topic, node, ca
         await append()
         await until(lambda: memory.waiting == 1)
     assert await next_positions() == [1]
+
+
+async def test_a_read_by_correlation_id_ends_with_the_position_of_the_store(client, topic, calls):
+    store = client.event_store(topic)
+    for _ in range(3):
+        await store.append("a", *(NewEvent(0, "t", correlation_id=str(n)) for n in range(50)))
+    assert [name async for name in store.list_streams()]  # waits for the index
+    for wanted, positions in {"7": [7, 57, 107], "missing": []}.items():
+        responses = [each async for each in calls("ReadEvents", topic=topic, correlation_id=wanted)]
+        assert [event.position for each in responses for event in each.events] == positions
+        assert (responses[-1].next_position, responses[-1].is_caught_up) == (150, True)
