@@ -32,15 +32,18 @@ that their headers do not. The row of a record that compaction has removed may b
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain, repeat
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header
+from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header, verified_header
 from quorumlog.log.format.records import parse_body_as
+from quorumlog.log.format.runs import TIMESTAMP_AT, Run
 from quorumlog.log.key_index.reading import versions_by_record
 from quorumlog.log.segments.cipher import encrypted_size
 from quorumlog.log.segments.segment import DATA_START, Located
@@ -57,6 +60,9 @@ HEAD_BYTES: Final = _HEAD.size + _CRC.size
 ROW_BYTES: Final = ROW_FIELDS.size + _CRC.size
 WHOLE_BATCH: Final = -2
 CRC_BITS: Final = 0xFFFF_FFFF
+
+_UNUSUAL: Final = (InvalidBatch, ValueError, struct.error)
+"""A body is no message, its lists do not fit each other, or a version is too large."""
 
 _MAX_ZEROS_BYTES: Final = 4096
 """A longer stretch of removed records is not written."""
@@ -124,33 +130,56 @@ def encode_rows(
         yield begin, part
 
 
+def encode_run(run: Run, data: bytes, position: int, seed: int) -> bytes | None:
+    """The rows of a run of plain batches, with which ``data`` begins at ``position`` of the
+    segment. None: each batch has to be encoded alone."""
+    with suppress(*_UNUSUAL):
+        message = parse_body_as(EncodedBatch, b"".join(run.bodies))
+        times_ms = chain.from_iterable(map(repeat, run.column(TIMESTAMP_AT, "Q"), run.counts))
+        deltas = range(sum(run.counts))
+        records = zip(deltas, message.records[:], times_ms, message.key_versions[:], strict=True)
+        return _rows(records, data, position, seed + verified_header(run.heads[0]).base_offset)
+    return None
+
+
 def _record_rows(batch: Batch, position: int, seed: int) -> bytes | None:
-    """None: the body is invalid or has an unusual encoding, so readers have to take all of it."""
+    """None: the body is invalid, so readers have to take all of it."""
     header, body = batch.header, bytes(batch.body)
-    position += HEADER_SIZE
-    seed += header.base_offset
-    timestamp_ms, pack, pack_crc = header.timestamp_ms, ROW_FIELDS.pack, _CRC.pack
+    with suppress(*_UNUSUAL):
+        message = parse_body_as(EncodedBatch, body)
+        encoded = message.records[:]
+        versions, _ = versions_by_record(encoded, message.key_versions[:])
+        deltas: Sequence[int] = range(header.record_count)
+        if header.flags:
+            deltas = message.offset_deltas[:]
+            if max(deltas, default=0) >= header.record_count:
+                return None
+        times_ms = repeat(header.timestamp_ms, len(encoded))
+        records = zip(deltas, encoded, times_ms, versions, strict=True)
+        return _rows(records, body, position + HEADER_SIZE, seed + header.base_offset)
+    return None
+
+
+def _rows(
+    records: Iterable[tuple[int, bytes, int, int]], data: bytes, position: int, seed: int
+) -> bytes:
+    """``data`` is at ``position`` of the segment, and has the ``records`` in their order. Any place
+    with the bytes of a record is as good as its own."""
+    pack, pack_crc = ROW_FIELDS.pack, _CRC.pack
     rows = bytearray()
     at = next_delta = 0
-    try:
-        message = parse_body_as(EncodedBatch, body)
-        records = message.records[:]
-        versions, _ = versions_by_record(records, message.key_versions[:])
-        deltas = message.offset_deltas[:] if header.flags else range(header.record_count)
-        for record, version, delta in zip(records, versions, deltas, strict=True):
-            size = len(record)
-            at += ((size | 1).bit_length() + 13) // 7  # a tag, and the size as a varint
-            if not body.startswith(record, at):
-                return None
-            if delta != next_delta:
-                if not next_delta < delta < header.record_count:
-                    return None
-                rows += bytes((delta - next_delta) * ROW_BYTES)
-            fields = pack(position + at, size, timestamp_ms, version)
-            rows += fields
-            rows += pack_crc(crc32c(fields, crc32c(record, seed + delta & CRC_BITS)))
-            at += size
-            next_delta = delta + 1
-    except (InvalidBatch, ValueError, struct.error):
-        return None
-    return bytes(rows) if next_delta <= header.record_count else None
+    for delta, record, timestamp_ms, version in records:
+        size = len(record)
+        at += 2 if size < 0x80 else 3  # at least a tag and the size come before it
+        if not data.startswith(record, at):
+            # In a short range, the search does not analyze the record first.
+            near = data.find(record, at, at + size + 2 * HEADER_SIZE)
+            at = near if near >= 0 else data.index(record, at)
+        if delta != next_delta:
+            rows += bytes((delta - next_delta) * ROW_BYTES)
+        fields = pack(position + at, size, timestamp_ms, version)
+        rows += fields
+        rows += pack_crc(crc32c(fields, crc32c(record, seed + delta & CRC_BITS)))
+        at += size
+        next_delta = delta + 1
+    return bytes(rows)

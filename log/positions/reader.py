@@ -46,6 +46,8 @@ _NEAR_BYTES: Final = 4096
 """Rows or records with less than this between them share a read."""
 _NEAR_OFFSETS: Final = _NEAR_BYTES // ROW_BYTES
 _MAX_STORED_BYTES: Final = HEADER_SIZE + MAX_BODY_BYTES + ENCRYPTION_OVERHEAD_BYTES
+_MANY_RECORDS: Final = 64
+_MAX_SPREAD: Final = 4
 _MAX_SUSPECTS: Final = 64
 
 
@@ -163,7 +165,11 @@ def _read(
         rows = read_rows(HEAD_BYTES + (low - base_offset) * ROW_BYTES, rows_bytes)
         if len(rows) < rows_bytes:
             raise _BadRow
-        begin, data = _read_together(opened.file, rows, len(near), end) if low < high else (0, b"")
+        begin, data = 0, b""
+        if low < high:
+            if _fill_their_batches(rows, len(near)):
+                return 0
+            begin, data = _read_together(opened.file, rows, len(near), end)
         for offset in near:
             at = (offset - low) * ROW_BYTES
             row = rows[at : at + ROW_BYTES]
@@ -188,6 +194,17 @@ def _read(
             else:
                 raise _BadRow
     return room_bytes
+
+
+def _fill_their_batches(rows: bytes, count: int) -> bool:
+    """Whether many of these rows are wanted, and half of them were appended together. One checksum
+    for their batch is then cheaper than one for each record."""
+    total = len(rows) // ROW_BYTES
+    if count < _MANY_RECORDS or total > _MAX_SPREAD * count:
+        return False
+    samples = (ROW_FIELDS.unpack_from(rows, n * ROW_BYTES) for n in (0, total // 2, total - 1))
+    first_ms, middle_ms, last_ms = (timestamp_ms for _, _, timestamp_ms, _ in samples)
+    return middle_ms in (first_ms, last_ms)
 
 
 def _read_together(segment: File, rows: bytes, count: int, end: int) -> tuple[int, bytes]:

@@ -10,11 +10,14 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.errors import Corrupt, KeyMissing, OffsetOutOfRange, QuorumlogError, WrongKey
+from quorumlog.log.format.batch import HEADER_SIZE, PLAIN_SHAPE
+from quorumlog.log.format.runs import INDEX_AT, find_run
 from quorumlog.log.positions.file import (
     HEAD_BYTES,
     ROW_BYTES,
     encode_head,
     encode_rows,
+    encode_run,
     nothing_located,
     read_located,
     stored_size,
@@ -164,14 +167,14 @@ class PositionWriter:
             file.sync()
         first = Entry(located.next_index, located.end, located.offsets.stop, 0, 0)
         where = Range(first, first.index, last_index, segment.end)
-        batches, rest = read_batches(opened, where, _STEP_BYTES)
-        for at, rows in encode_rows(batches, located.end, opened.header, located.seed):
-            file.write_at(at, [rows])
-        end = rest.entry.byte_position
-        last_position = end - stored_size(batches[-1], opened.header)
+        last_position = _write_run(file, valid_bytes, opened, where, located.seed)
+        if last_position is None:
+            batches, rest = read_batches(opened, where, _STEP_BYTES)
+            for at, rows in encode_rows(batches, located.end, opened.header, located.seed):
+                file.write_at(at, [rows])
+            last_position = rest.entry.byte_position - stored_size(batches[-1], opened.header)
         file.write_at(0, [encode_head(opened, last_position, located.seed)])
-        offsets = range(located.offsets.start, rest.entry.base_offset)
-        self._publish(segment, Located(offsets, rest.first_index, end, located.seed))
+        self._publish(segment, read_located(file, opened))
 
     def _publish(self, segment: Segment, located: Located) -> None:
         with self._state.lock:
@@ -209,3 +212,21 @@ class PositionWriter:
     def _remove(self, path: str) -> None:
         with suppress(FileNotFoundError):
             self._disk.remove(path)
+
+
+def _write_run(file: File, at: int, opened: OpenSegment, where: Range, seed: int) -> int | None:
+    """Write rows at byte ``at`` if most of a step is one run of small batches, which is several
+    times faster. Returns the byte position of its last batch, or None."""
+    if opened.header.key is not None:
+        return None
+    begin, count = where.entry.byte_position, where.last_index + 1 - where.first_index
+    data = opened.file.read_at(begin, min(_STEP_BYTES, where.end - begin))
+    run = find_run(data, 0, len(data), count, [PLAIN_SHAPE], with_bodies=True)
+    if run is None or (len(run.heads) < count and run.end < len(data) // 2):
+        return None
+    indexes = range(where.first_index, where.first_index + len(run.heads))
+    rows = encode_run(run, data, begin, seed)
+    if rows is None or run.column(INDEX_AT, "Q").tolist() != [*indexes]:
+        return None
+    file.write_at(at, [rows])
+    return begin + run.end - HEADER_SIZE - run.lengths[-1]

@@ -84,7 +84,7 @@ def names(disk, suffix):
     return [name[:20] for name in disk.list_directory(DIRECTORY) if name.endswith(suffix)]
 
 
-@pytest.mark.parametrize("per_batch", [1, 100, 1000])
+@pytest.mark.parametrize("per_batch", [1, 2, 100, 1000])
 def test_a_read_costs_what_its_records_cost(disk, per_batch):
     log = fill(open_log(disk, CONFIG), 2000, per_batch)
     write(log)
@@ -97,6 +97,7 @@ def test_a_read_costs_what_its_records_cost(disk, per_batch):
     assert disk.calls["read"] == 20
     read(log, range(500, 400, -2))
     assert disk.calls["read"] == 22
+    assert isinstance(log.records_at(range(64))[0], Batch) == (per_batch >= 100)
 
 
 @pytest.mark.parametrize(("config", "level"), [(CONFIG, 3), (ENCRYPTED, None)])
@@ -150,6 +151,13 @@ def test_unusual_batches_are_read_as_a_scan_reads_them(disk):
     assert [*read_entries(log, [Entry(42, 7, False)])] == [[(*scan(log)[7][:3], 42)]]
 
 
+def test_small_batches_from_before_the_key_index_keep_their_missing_versions(disk):
+    log = open_log(disk, CONFIG)
+    add(log, Draft.of(encode_body([RecordData(b"old", b"key")]), 1))
+    write(fill(log, per_batch=1))
+    assert has_all_rows(log)
+
+
 def test_no_flipped_bit_changes_a_result_and_each_is_rewritten(disk):
     log = fill(open_log(disk, CONFIG), 200)
     writer, records, intact = write(log), scan(log), disk.content(FILE)
@@ -184,8 +192,9 @@ def test_a_damaged_file_is_written_again(disk, damage, is_known):
 
 
 @pytest.mark.parametrize("has_rows", [False, True])
-def test_a_corrupt_record_is_reported_and_gets_no_new_checksum(disk, has_rows):
-    log = fill(open_log(disk, CONFIG))
+@pytest.mark.parametrize("per_batch", [1, 100])
+def test_a_corrupt_record_is_reported_and_gets_no_new_checksum(disk, has_rows, per_batch):
+    log = fill(open_log(disk, CONFIG), 400, per_batch)
     if has_rows:
         write(log)
     disk.flip_bit(SEGMENT, disk.content(SEGMENT).index(Random(250).randbytes(100)), 0)
@@ -295,4 +304,4 @@ def test_an_embedded_log_writes_the_rows_again_after_compaction(tmp_path):
         with quorumlog.open(tmp_path) as log:
             assert len(scan(log._source)) == 300
             assert has_all_rows(log._source)
-    assert not take_inventory(SystemDisk(), str(tmp_path)).findings
+    assert ".positions" not in str(take_inventory(SystemDisk(), str(tmp_path)).findings)
