@@ -9,7 +9,7 @@ keyed append has it, and the client sends it back with the offsets from that res
 restore, other records can have the same offsets, so they are valid only for that incarnation.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,6 +28,7 @@ from quorumlog.partition.values import (
     At,
     Earliest,
     KeyedAck,
+    KeyRead,
     Latest,
     ProduceAck,
     RecordPage,
@@ -35,12 +36,14 @@ from quorumlog.partition.values import (
     Start,
 )
 from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.leader_epochs import MayBeForgotten
 from quorumlog.protocol.topic_config import kafka_edits_between
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 from quorumlog.status.reports.replacements import Replacement
 from quorumlog.types import (
     ABSENT,
+    MAX_VERSION,
     PRESENT,
     CheckpointMove,
     Expectation,
@@ -117,8 +120,11 @@ def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectat
     return PRESENT if message.present else ABSENT
 
 
-def failed_response(error: ConditionFailed) -> quorumlog_pb2.AppendKeyedResponse:
-    """Tell the client which conditions of a keyed append failed, and the actual values."""
+def failed_response(error: ConditionFailed | MayBeForgotten) -> quorumlog_pb2.AppendKeyedResponse:
+    """Tell the client which conditions of a keyed append failed, and the actual values. Not as a
+    status, whose details have a limit of 8 KiB."""
+    if isinstance(error, MayBeForgotten):
+        return quorumlog_pb2.AppendKeyedResponse(may_be_forgotten=True)
     failed = [
         quorumlog_pb2.FailedCondition(key=failure.key, actual=failure.actual)
         for failure in error.failed
@@ -152,7 +158,8 @@ def joinable_appends(
         if has_more_conditions or batch.producer_id or batch.codec:
             return None
         try:
-            appends.append((draft_of(batch, limits), conditions_of(append.conditions, incarnation)))
+            conditions = conditions_of(append.conditions[:], incarnation)
+            appends.append((draft_of(batch, limits), conditions))
         except QuorumlogError:
             return None  # only this append must fail, so each is tried alone
         tokens.add(batch.fencing_token)
@@ -160,24 +167,42 @@ def joinable_appends(
     return appends if len(tokens) == 1 else None
 
 
-def group_response(
-    acks: Iterable[KeyedAck], incarnation: int
-) -> quorumlog_pb2.AppendKeyedGroupResponse:
-    """The response to an ``AppendKeyedGroup`` whose appends have all succeeded. That request has
-    several keyed appends, and is not related to consumer groups."""
-    response = quorumlog_pb2.AppendKeyedGroupResponse()
-    for number, ack in enumerate(acks):
-        entry = response.responses[number]
-        entry.base_offset = ack.base_offset
-        entry.timestamp_ms = ack.timestamp_ms
-        entry.versions.extend(ack.versions)
-        entry.incarnation = incarnation
+def set_ack(response: quorumlog_pb2.AppendKeyedResponse, ack: KeyedAck, incarnation: int) -> None:
+    """In place, because a copy into the response of a group would take as long again."""
+    response.base_offset = ack.base_offset
+    response.timestamp_ms = ack.timestamp_ms
+    response.versions.extend(ack.versions)
+    response.is_duplicate = ack.is_duplicate
+    response.incarnation = incarnation
+
+
+def key_read_of(request: quorumlog_pb2.ReadKeyRequest) -> KeyRead:
+    reverse = request.reverse
+    version = MAX_VERSION if reverse and not request.HasField("version") else request.version
+    return KeyRead(request.key, version, reverse, request.max_records, request.min_offset)
+
+
+def pages_response(pages: Mapping[int, RecordPage]) -> quorumlog_pb2.ReadKeyResponse:
+    """The response to a request with several reads. Lists are faster than a message for each
+    record."""
+    response = quorumlog_pb2.ReadKeyResponse(has_stream=True, takes_more=True)
+    for number, page in pages.items():
+        message = response.pages.add()
+        message.number, message.has_more = number, page.has_more
+        if page.records:
+            records, offsets, timestamps_ms, versions = zip(*page.records, strict=True)
+            message.records.extend(records)
+            message.offsets.extend(offsets)
+            message.timestamps_ms.extend(timestamps_ms)
+            message.versions.extend(versions)
     return response
 
 
 def read_key_response(page: RecordPage) -> quorumlog_pb2.ReadKeyResponse:
     # `has_stream` tells the client that it can make its next calls on a `ReadKeyStream`.
-    response = quorumlog_pb2.ReadKeyResponse(has_more=page.has_more, has_stream=True)
+    response = quorumlog_pb2.ReadKeyResponse(
+        has_more=page.has_more, has_stream=True, takes_more=True
+    )
     add = response.records.add
     for record, offset, timestamp_ms, version in page.records:
         add(offset=offset, version=version, timestamp_ms=timestamp_ms, record=record)

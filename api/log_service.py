@@ -6,7 +6,7 @@ handler runs, ``serving/methods.py`` has checked permissions and quotas. The han
 request, calls the ``Broker``, and converts the result.
 
 A *keyed* append goes to a topic with a key index, and may have conditions on the versions of keys.
-Event stores use it. A *group* of appends is only a way to send several in one request: each
+Event stores use it. A *group* of appends or reads only sends several in one request: each
 succeeds or fails alone. The methods whose names end in ``KeyedStream``, ``GroupStream`` or
 ``KeyStream`` serve the unary method of that name on a stream that stays open.
 
@@ -37,10 +37,12 @@ from quorumlog.api.convert import (
     conditions_of,
     draft_of,
     failed_response,
-    group_response,
     joinable_appends,
+    key_read_of,
+    pages_response,
     produce_response,
     read_key_response,
+    set_ack,
     start_of,
 )
 from quorumlog.api.reading.fetch_message import FetchMessage
@@ -64,7 +66,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.partition.values import At
+from quorumlog.partition.values import At, GroupedOutcome, KeyedAck
 from quorumlog.partition.values import Fetch as Fetched
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.doubt import had_no_effect
@@ -73,7 +75,12 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.types import MAX_GROUPED_APPENDS, MAX_LISTED_PARTITIONS, MAX_VERSION, PAGE_BYTES
+from quorumlog.types import (
+    MAX_GROUPED_APPENDS,
+    MAX_GROUPED_READS,
+    MAX_LISTED_PARTITIONS,
+    PAGE_BYTES,
+)
 
 if TYPE_CHECKING:
     from quorumlog.api.reading.partition_cursor import PartitionCursor
@@ -381,7 +388,7 @@ class LogService:
         self, request: quorumlog_pb2.AppendKeyedRequest, caller: Caller
     ) -> quorumlog_pb2.AppendKeyedResponse:
         kind = quorumlog_pb2.AppendKeyedResponse
-        append = partial(self._append_keyed, request, request)
+        append = partial(self._append_alone, request)
         response = await in_its_epoch(
             self._broker, request.topic, request.partition, request, kind, append
         )
@@ -424,34 +431,18 @@ class LogService:
     async def _append_group(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
-        """Append in one batch if possible, and otherwise one by one.
-
-        The response leaves out each append that was refused with an error. The client learns that
-        error when it sends the append alone.
-        """
-        appends = joinable_appends(request, self._limits, self._broker.incarnation)
-        try:
-            for append in request.appends[:]:
-                self._check_not_lost(request, append.seen_offsets)
-        except (HistoryLost, InvalidArgument):
-            appends = None  # the others may be from other event stores
-        if appends is not None:
-            token = request.appends[0].batch.fencing_token
-            topic_id = TopicId(request.topic_id)
-            acks = await self._broker.append_together(
-                request.topic, request.partition, appends, token, topic_id, admission
-            )
-            if acks is not None:
-                return group_response(acks, self._broker.incarnation)
-        outcomes = await asyncio.gather(
-            *(self._append_keyed(request, append, admission) for append in request.appends),
-            return_exceptions=True,
-        )
-        responses = {}
+        """The response leaves out each append that was refused with an error, or that would delay
+        the others. The client sends it again, alone."""
+        response = quorumlog_pb2.AppendKeyedGroupResponse()
+        responses, incarnation = response.responses, self._broker.incarnation
         failure = None
-        for number, outcome in enumerate(outcomes):
-            if not isinstance(outcome, BaseException):
-                responses[number] = outcome
+        for number, outcome in enumerate(await self._outcomes(request, admission)):
+            if isinstance(outcome, KeyedAck):
+                set_ack(responses[number], outcome, incarnation)
+            elif isinstance(outcome, ConditionFailed | MayBeForgotten):
+                responses[number].CopyFrom(failed_response(outcome))
+            elif outcome is None:
+                continue
             elif not (isinstance(outcome, Unavailable) or had_no_effect(outcome)):
                 raise outcome
             elif not isinstance(outcome, _REFUSALS):
@@ -460,42 +451,58 @@ class LogService:
             # The error would say that the call had no effect. That is true only if no append has
             # succeeded.
             raise failure
-        return quorumlog_pb2.AppendKeyedGroupResponse(responses=responses)
+        return response
+
+    async def _outcomes(
+        self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
+    ) -> Sequence[GroupedOutcome]:
+        """Append together if the form of the appends allows it, and otherwise one by one."""
+        appends = joinable_appends(request, self._limits, self._broker.incarnation)
+        if appends is None or self._may_have_lost(request, request.appends[:]):
+            order = asyncio.Lock()
+            return await asyncio.gather(
+                *(self._append_keyed(request, each, admission, order) for each in request.appends),
+                return_exceptions=True,
+            )
+        token = request.appends[0].batch.fencing_token
+        return await self._broker.append_together(
+            request.topic, request.partition, appends, token, TopicId(request.topic_id), admission
+        )
+
+    async def _append_alone(
+        self, request: quorumlog_pb2.AppendKeyedRequest, admission: Admission | None
+    ) -> quorumlog_pb2.AppendKeyedResponse:
+        try:
+            ack = await self._append_keyed(request, request, admission)
+        except (ConditionFailed, MayBeForgotten) as error:
+            return failed_response(error)
+        response = quorumlog_pb2.AppendKeyedResponse()
+        set_ack(response, ack, self._broker.incarnation)
+        return response
 
     async def _append_keyed(
         self,
         target: quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.AppendKeyedGroupRequest,
         request: quorumlog_pb2.AppendKeyedRequest,
         admission: Admission | None,
-    ) -> quorumlog_pb2.AppendKeyedResponse:
+        order: asyncio.Lock | None = None,
+    ) -> KeyedAck:
         """Append to the partition that ``target`` names."""
         batch = request.batch
         if batch.producer_id:
             raise InvalidArgument("AppendKeyed takes ids of records, not of a producer")
         self._check_not_lost(target, request.seen_offsets)
-        try:
-            ack = await self._broker.append_keyed(
-                target.topic,
-                target.partition,
-                draft_of(batch, self._limits),
-                conditions_of(request.conditions, self._broker.incarnation),
-                request.expected_end if request.HasField("expected_end") else None,
-                batch.fencing_token,
-                TopicId(target.topic_id),
-                checkpoint_move_of(request),
-                admission,
-            )
-        except ConditionFailed as error:
-            # Not as a status: its details have a limit of 8 KiB.
-            return failed_response(error)
-        except MayBeForgotten:
-            return quorumlog_pb2.AppendKeyedResponse(may_be_forgotten=True)
-        return quorumlog_pb2.AppendKeyedResponse(
-            base_offset=ack.base_offset,
-            timestamp_ms=ack.timestamp_ms,
-            versions=ack.versions,
-            is_duplicate=ack.is_duplicate,
-            incarnation=self._broker.incarnation,
+        return await self._broker.append_keyed(
+            target.topic,
+            target.partition,
+            draft_of(batch, self._limits),
+            conditions_of(request.conditions[:], self._broker.incarnation),
+            request.expected_end if request.HasField("expected_end") else None,
+            batch.fencing_token,
+            TopicId(target.topic_id),
+            checkpoint_move_of(request),
+            admission,
+            order,
         )
 
     def _check_not_lost(self, target: _KeyedRequest, seen_offsets: Sequence[int]) -> None:
@@ -507,22 +514,53 @@ class LogService:
             led = self._broker.led(target.topic, target.partition, TopicId(target.topic_id))
             led.check_not_lost(seen_offsets)
 
+    def _may_have_lost(
+        self,
+        target: _KeyedRequest,
+        requests: Sequence[quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.ReadKeyRequest],
+    ) -> bool:
+        """Whether :meth:`_check_not_lost` refuses one. The others may be of other event stores."""
+        try:
+            for seen_offsets in {tuple(each.seen_offsets[:]) for each in requests}:
+                self._check_not_lost(target, seen_offsets)
+        except (HistoryLost, InvalidArgument):
+            return True
+        return False
+
     async def ReadKey(
         self, request: quorumlog_pb2.ReadKeyRequest, caller: Caller
     ) -> quorumlog_pb2.ReadKeyResponse:
-        self._check_not_lost(request, request.seen_offsets)
-        first = MAX_VERSION if request.reverse else 0
+        if request.more:
+            return await self._read_group(request)
+        self._check_not_lost(request, request.seen_offsets[:])
+        read = key_read_of(request)
         page = await self._broker.read_key(
             request.topic,
             request.partition,
-            request.key,
-            request.version if request.HasField("version") else first,
-            reverse=request.reverse,
-            max_records=request.max_records,
-            min_offset=request.min_offset,
+            read.key,
+            read.version,
+            reverse=read.reverse,
+            max_records=read.max_records,
+            min_offset=read.min_offset,
             topic_id=TopicId(request.topic_id),
         )
         return read_key_response(page)
+
+    async def _read_group(
+        self, request: quorumlog_pb2.ReadKeyRequest
+    ) -> quorumlog_pb2.ReadKeyResponse:
+        if len(request.more) >= MAX_GROUPED_READS:
+            raise InvalidArgument(
+                f"a request may have {MAX_GROUPED_READS} reads, not {len(request.more) + 1}"
+            )
+        requests = [request, *request.more[:]]
+        if self._may_have_lost(request, requests):
+            return pages_response({})
+        reads = [key_read_of(each) for each in requests]
+        topic_id = TopicId(request.topic_id)
+        return pages_response(
+            await self._broker.read_together(request.topic, request.partition, reads, topic_id)
+        )
 
     async def ListKeys(
         self, request: quorumlog_pb2.ListKeysRequest, caller: Caller

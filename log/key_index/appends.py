@@ -27,7 +27,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -53,12 +53,11 @@ _RECORDS_PER_BATCH: Final = 8
 _DROPS_PER_RECORD: Final = 8
 """To add a record takes as long as to drop this number."""
 
-_MAX_OLDEST_KEYS: Final = 2048
-_MAX_OLDEST_KEY_BYTES: Final = 128
-"""The number and the size of the keys whose oldest offset is kept: about 0.4 MB at most."""
-
 _VERSION: Final = attrgetter("version")
 _OFFSET: Final = attrgetter("offset")
+
+_Newest = dict[bytes, Entry | None]
+"""The keys that were looked up so far, each with its newest record."""
 
 
 class IndexBehind(Exception):
@@ -89,10 +88,46 @@ class PreparedBatch(NamedTuple):
     versions: tuple[int, ...]
 
 
+class ParsedAppend:
+    """An append that is to be checked. The constructor raises InvalidBatch.
+
+    Attributes:
+        plain: the decompressed body.
+        newest: the newest entry of each key, as the last check has found it.
+        other_offsets: those of further records on which the outcome of that check depends.
+    """
+
+    __slots__ = ("conditions", "draft", "newest", "other_offsets", "plain", "records")
+
+    def __init__(self, draft: Draft, conditions: ExpectedVersions | None) -> None:
+        self.draft = draft
+        self.conditions = conditions
+        self.plain = decompress(draft.body, draft.codec)
+        self.records = keyed_records(parse_body(self.plain))
+        self.newest: _Newest = {}
+        self.other_offsets: list[int] = []
+
+    def names(self) -> set[bytes]:
+        """Its keys and record ids. An append with none of them cannot change its outcome."""
+        names = set(self.conditions or ())
+        for record in self.records:
+            names.add(record.key)
+            if record.record_id:
+                names.add(record.record_id)
+        return names
+
+    def relies_on(self, offsets: range) -> bool:
+        """Whether the last check may have another outcome without the records at ``offsets``."""
+        if not offsets:
+            return False
+        newest = (entry.offset for entry in self.newest.values() if entry is not None)
+        return any(offset in offsets for offset in chain(newest, self.other_offsets))
+
+
 class KeyedAppends:
     """The keys, versions and record ids at the end of one log, with the checks for its next append.
     The owner calls it from one thread at a time, in the order of the log. Any thread may call
-    ``versions_of``, ``peek`` and ``held_records``."""
+    ``check``, ``versions_of``, ``peek`` and ``held_records``."""
 
     def __init__(
         self,
@@ -131,12 +166,14 @@ class KeyedAppends:
         self._prepared: PreparedBatch | None = None
         """The last result of ``prepare``, so that its batch is not parsed again when it is
         appended."""
-        self._found: dict[bytes, Entry | None] = {}
-        """The results of ``_find`` during the present call, since the last batch was added."""
-        self._oldest_offsets: dict[bytes, Offset] = {}
-        """Of some keys, the oldest record in the index after ``_seen_deletions`` deletions."""
-        self._seen_deletions = 0
-        """``KeyIndex.deletions`` when ``_oldest_offsets`` was last emptied."""
+        self.resets = 0
+        """A :meth:`check` during which this number changes may have missed recent batches."""
+
+    @property
+    def has_followed(self) -> bool:
+        """Whether :meth:`follow` has nothing to do."""
+        is_released = self._released_index == self._index.covered_index
+        return is_released and self._known_index == self._log.last_index
 
     @property
     def held_records(self) -> int:
@@ -169,24 +206,30 @@ class KeyedAppends:
         """
         if draft.kind is not Kind.RECORDS:
             return PreparedBatch(draft, (), ())
-        self._found.clear()
-        plain = decompress(draft.body, draft.codec)
-        level = self._compression_level
         try:
-            self._follow_log()
+            self.follow()
         except IndexBehind:
             if conditions is not None:
                 raise
-            return PreparedBatch(with_versions(draft, plain, (), level), (), ())
-        records = keyed_records(parse_body(plain))
-        if conditions is not None:
-            self._check_record_ids(records)
-            self._check(conditions)
-        versions = self._next_versions(records)
-        self._prepared = PreparedBatch(
-            with_versions(draft, plain, versions, level), records, versions
-        )
-        return self._prepared
+            plain = decompress(draft.body, draft.codec)
+            return PreparedBatch(with_versions(draft, plain, (), self._compression_level), (), ())
+        return self.expect(self.check(ParsedAppend(draft, conditions)))
+
+    def check(self, append: ParsedAppend) -> PreparedBatch:
+        """The part of :meth:`prepare` after :meth:`follow`. It changes nothing here, so it may run
+        beside the owner's calls, as long as no append has one of the names of this one."""
+        append.newest, append.other_offsets = {}, []
+        if append.conditions is not None:
+            self._check_record_ids(append)
+            self._check(append)
+        versions = self._next_versions(append.records, append.newest)
+        draft = with_versions(append.draft, append.plain, versions, self._compression_level)
+        return PreparedBatch(draft, append.records, versions)
+
+    def expect(self, prepared: PreparedBatch) -> PreparedBatch:
+        """Note that this is probably the next batch of the log, and return it."""
+        self._prepared = prepared
+        return prepared
 
     def appended(self, batch: Batch) -> None:
         """Note that ``batch`` was appended. Without this call, the next ``prepare`` reads it from
@@ -235,11 +278,6 @@ class KeyedAppends:
             return None
         find = self._index.entries
         return partial(self._joined, find, recent, key, version, limit, offsets, reverse)
-
-    def follow(self) -> None:
-        """Add the batches that were appended since the last call. Raises as :meth:`query`."""
-        self._found.clear()
-        self._follow_log()
 
     def peek(
         self, key: bytes, version: int, limit: int, offsets: range, through: int, *, reverse: bool
@@ -306,6 +344,7 @@ class KeyedAppends:
     def reset(self) -> None:
         """Forget the batches that are not in the index: the log may have others now."""
         none = Index(0)
+        self.resets += 1
         # Without a call in between, so that a signal handler cannot leave this half done.
         # `peek` relies on the order.
         self._known_index = self._released_index = self._truncated_index = none
@@ -313,9 +352,9 @@ class KeyedAppends:
 
     # -- the end of the log ---------------------------------------------------------------------
 
-    def _follow_log(self) -> None:
+    def follow(self) -> None:
         """Make the recent batches those between the end of the index and the end of the log. Raises
-        IndexBehind if that would take too long, or too much memory."""
+        IndexBehind if that would take too long, or too much memory, and DamagedIndex."""
         last_index = self._log.last_index
         covered_index = self._index.covered_index
         if self._known_index > last_index or covered_index < self._released_index:
@@ -352,7 +391,6 @@ class KeyedAppends:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
             self._add_records(header.base_offset, records, assigned)
-            self._found.clear()
         elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
             self._truncated_index = header.index
         # A gap, which replaces batches that compaction has removed, covers several indexes.
@@ -362,8 +400,9 @@ class KeyedAppends:
         self, header: BatchHeader, records: Sequence[KeyedRecord]
     ) -> tuple[int, ...]:
         """The versions of a batch that has none, because the index was far behind at its append."""
-        versions = self._next_versions(records)
-        if any(each and each.offset >= header.base_offset for each in self._found.values()):
+        found: _Newest = {}
+        versions = self._next_versions(records, found)
+        if any(each and each.offset >= header.base_offset for each in found.values()):
             # Another thread has just added the batch to the index, so its records counted twice.
             self.reset()
             raise IndexBehind
@@ -406,9 +445,8 @@ class KeyedAppends:
         }
         self._released_index = covered_index
 
-    def _find(self, key: bytes) -> Entry | None:
+    def _find(self, key: bytes, found: _Newest) -> Entry | None:
         """The newest record of ``key`` that is not deleted."""
-        found = self._found
         if key not in found:
             recent = self._entries.get(key)
             if recent and recent[-1].offset >= self._index.start_offset:
@@ -417,7 +455,7 @@ class KeyedAppends:
                 found[key] = self._index.newest(key)
         return found[key]
 
-    def _next_versions(self, records: Sequence[KeyedRecord]) -> tuple[int, ...]:
+    def _next_versions(self, records: Sequence[KeyedRecord], found: _Newest) -> tuple[int, ...]:
         """The versions that ``records`` get at the end of the log. A key may occur several
         times."""
         newest: dict[bytes, int] = {}
@@ -425,15 +463,15 @@ class KeyedAppends:
         for record in records:
             version = newest.get(record.key)
             if version is None:
-                known = self._find(record.key)
+                known = self._find(record.key, found)
                 version = -1 if known is None else known.version
             newest[record.key] = version = version + 1
             versions.append(version)
         return tuple(versions)
 
-    def _check_record_ids(self, records: Sequence[KeyedRecord]) -> None:
-        """Raise KnownRecordId if a record that is not deleted has the id of one of ``records``."""
-        for record in records:
+    def _check_record_ids(self, append: ParsedAppend) -> None:
+        """Raise KnownRecordId if a record that is not deleted has the id of a new one."""
+        for record in append.records:
             if record.record_id:
                 offset = self._record_ids.get(record.record_id)
                 if offset is None or offset < self._index.start_offset:
@@ -441,20 +479,22 @@ class KeyedAppends:
                 if offset is not None:
                     # If this append repeats an earlier one, the record has the same place in both.
                     first = max(offset - record.delta, self._index.start_offset)
+                    append.other_offsets.append(first)
                     raise KnownRecordId(record.record_id, Offset(first), offset)
 
-    def _check(self, expected: ExpectedVersions) -> None:
+    def _check(self, append: ParsedAppend) -> None:
         """Raise ConditionFailed with all conditions that are not met. A condition is a ``KeyState``
         (absent or present), a ``KeySpan`` (still exactly these records), or the newest version."""
         failed = []
-        for key, wanted in expected.items():
-            known = self._find(key)
+        for key, wanted in (append.conditions or {}).items():
+            known = self._find(key, append.newest)
             actual = None if known is None or known.is_tombstone else known.version
             if isinstance(wanted, KeyState):
                 is_met = (actual is None) == (wanted is ABSENT)
             elif isinstance(wanted, KeySpan):
                 is_newest = known is not None and known.offset == wanted.last_offset
                 is_met = is_newest and self._still_has(key, wanted.first_offset)
+                append.other_offsets.append(wanted.first_offset)
             else:
                 # A tombstone has a version too, which a writer may expect.
                 is_met = known is not None and known.version == wanted
@@ -471,24 +511,5 @@ class KeyedAppends:
             return False
         if self._batches and offset >= self._first_offset:
             return True
-        oldest_offset = self._oldest_offset(key)
-        return oldest_offset is not None and oldest_offset <= offset
-
-    def _oldest_offset(self, key: bytes) -> Offset | None:
-        """The offset of the oldest record of ``key`` in the index. The last results are kept,
-        because each append to a stream asks again."""
-        index = self._index
-        known = self._oldest_offsets
-        deletions = index.deletions
-        if deletions != self._seen_deletions or len(known) >= _MAX_OLDEST_KEYS:
-            known.clear()
-            self._seen_deletions = deletions
-        offset = known.get(key)
-        if offset is not None and offset >= index.start_offset:
-            return offset
-        oldest = index.entries(key, 0, 1)
-        if not oldest:
-            return None
-        if len(key) <= _MAX_OLDEST_KEY_BYTES:
-            known[key] = oldest[0].offset
-        return oldest[0].offset
+        oldest = self._index.entries(key, 0, 1)
+        return bool(oldest) and oldest[0].offset <= offset

@@ -9,7 +9,7 @@ The writer of a log does this with the appends that are waiting:
 2. ``KeyedAppends.prepare`` checks the conditions, and assigns the versions.
 3. :func:`shares_of` checks that the appends are independent, and gives each its part of the result.
 
-If a check fails, nothing is appended, and the writer handles the appends one by one. Independence
+If a check fails, nothing is appended, and the writer separates the appends. Independence
 is checked last, because only step 2 parses the records and finds their keys.
 
 The records of a key have the *versions* 0, 1, 2 and so on. A *condition* is what an append expects
@@ -29,12 +29,14 @@ MAX_JOINED_BYTES: Final = 256 * 1024
 """The callers do not join appends that are larger together, because a read of one record checks its
 whole batch."""
 
+Append = tuple[Draft, ExpectedVersions]
+
 
 class NotIndependent(Exception):
     """Two appends have a key or a record id in common."""
 
 
-def joined(appends: Sequence[tuple[Draft, ExpectedVersions]]) -> tuple[Draft, ExpectedVersions]:
+def joined(appends: Sequence[Append]) -> Append:
     """One append with the records and conditions of all ``appends``, which are not compressed."""
     conditions: dict[bytes, Expectation] = {}
     count = 0
@@ -46,7 +48,7 @@ def joined(appends: Sequence[tuple[Draft, ExpectedVersions]]) -> tuple[Draft, Ex
 
 
 def shares_of(
-    appends: Sequence[tuple[Draft, ExpectedVersions]], prepared: PreparedBatch
+    appends: Sequence[Append], prepared: PreparedBatch
 ) -> list[tuple[int, tuple[int, ...]]]:
     """For each of ``appends``: the number of records before it in the joined batch, and the
     versions of its records with keys.

@@ -292,6 +292,8 @@ class KeyState(Enum):
 
 MAX_GROUPED_APPENDS: Final = 1000
 """The most keyed appends in one call."""
+MAX_GROUPED_READS: Final = 64
+"""The most reads by key in one call."""
 
 MAX_VERSION: Final = (1 << 63) - 1
 """No record has a greater version."""

@@ -210,11 +210,11 @@ async def test_no_append_comes_between_a_check_in_a_thread_and_its_append():
 
 
 @simulated
-async def test_a_cancelled_append_keeps_others_waiting_until_its_thread_ends():
+async def test_a_cancelled_append_leaves_its_key_to_the_next_one():
     async with cold_stream() as cluster:
         (await cluster.held(cluster.append(EVENTS - 1))).cancel()
         second = await cluster.held(cluster.append(EVENTS - 1))
-        assert cluster.held_reads == 1
+        assert cluster.held_reads == 2
         cluster.disk_answers.set()
         assert (await second).versions == (EVENTS,)
 

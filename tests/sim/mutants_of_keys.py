@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
 from quorumlog.partition import keyed_records
+from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from sim.mutant import Mutant
 from sim.swarm import Swarm
@@ -37,15 +38,19 @@ def _with_many_late_attempts(drawn: Swarm) -> Swarm:
     return replace(_with_keys(drawn), keyed=8, faults=("reset",), fault_duration_s=10.0)
 
 
+def _with_cold_keys(drawn: Swarm) -> Swarm:
+    return replace(_with_keys(drawn), keyed=8, cache_misses=1.0)
+
+
 def _versions_not_compared(check: Any) -> Any:
-    def mutant(self: KeyedAppends, expected: object) -> None:
+    def mutant(self: KeyedAppends, append: object) -> None:
         """Every condition is met."""
 
     return mutant
 
 
 def _ids_not_compared(check_record_ids: Any) -> Any:
-    def mutant(self: KeyedAppends, records: Sequence[object]) -> None:
+    def mutant(self: KeyedAppends, append: object) -> None:
         """A repeated append is a new one."""
 
     return mutant
@@ -56,6 +61,14 @@ def _always_independent(shares_of: Any) -> Any:
         """Appends to the same key share a batch, and one check of their conditions."""
         bounds = pairwise(accumulate((draft.record_count for draft, _ in appends), initial=0))
         return [(begin, prepared.versions[begin:end]) for begin, end in bounds]
+
+    return mutant
+
+
+def _nothing_claimed(claims_on: Any) -> Any:
+    def mutant(self: KeyLookups, names: object) -> list[object]:
+        """An append overtakes one with the same key that a thread is checking."""
+        return []
 
     return mutant
 
@@ -103,5 +116,13 @@ KEY_MUTANTS: Final = (
         _always_independent,
         5,
         shape=_with_keys,
+    ),
+    Mutant(
+        "append during the lookup of its key",
+        KeyLookups,
+        "_claims_on",
+        _nothing_claimed,
+        10,
+        shape=_with_cold_keys,
     ),
 )

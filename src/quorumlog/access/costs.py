@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.metadata.quotas import GROUP_TABLES
-from quorumlog.types import DEFAULT_TOPIC
+from quorumlog.types import DEFAULT_TOPIC, MAX_GROUPED_READS
 
 HOLD_S: Final = 1.5
 """A call waits at most this time for its turn, and is refused otherwise. Clients and forwarding
@@ -60,6 +60,12 @@ def _read(request: Any, size_bytes: int) -> Cost:
     return Cost([(request.topic, 0)], reads=True)
 
 
+def _key_reads(request: Any, size_bytes: int) -> Cost:
+    """The handler refuses a request with too many reads."""
+    count = min(1 + len(request.more), MAX_GROUPED_READS)
+    return Cost([(request.topic, 0)] * count, reads=True)
+
+
 def _request_only(request: Any, size_bytes: int) -> Cost:
     return Cost([(request.topic, 0)])
 
@@ -103,6 +109,7 @@ def _table_write(request: Any, size_bytes: int) -> Cost:
 
 WRITES: Final = CostRule(_write)
 READS: Final = CostRule(_read)
+KEY_READS: Final = CostRule(_key_reads)
 REQUEST: Final = CostRule(_request_only)
 """Counts only against ``requests_s``."""
 SUBSCRIPTION: Final = CostRule(lambda request, size: _request_only(request.consume, size))

@@ -15,7 +15,7 @@ no records: if another node leads, it raises ``NotLeader`` with that node's addr
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -70,9 +70,11 @@ from quorumlog.partition.values import (
     CheckpointAck,
     ClusterView,
     Fetch,
+    GroupedOutcome,
     Isolation,
     KeyedAck,
     KeyPage,
+    KeyRead,
     OffsetInfo,
     PartitionStatus,
     ProduceAck,
@@ -543,12 +545,13 @@ class Broker:
         topic_id: TopicId = ANY_TOPIC,
         checkpoint: CheckpointMove | None = None,
         admission: Admission | None = None,
+        order: asyncio.Lock | None = None,
     ) -> KeyedAck:
         """Append a batch to a topic with a key index if all conditions are met.
 
         If the partition has a record with the id of a new one, nothing is appended, and the result
         is that of the first request, whatever the conditions are. ``checkpoint`` moves together
-        with the records.
+        with the records. An append does not overtake a lookup of one with the same ``order``.
 
         Raises:
             ConditionFailed: keys or the checkpoint are not as expected.
@@ -567,6 +570,7 @@ class Broker:
             topic_id,
             checkpoint,
             admission,
+            order,
         )
 
     async def append_together(
@@ -577,12 +581,9 @@ class Broker:
         fencing_token: int,
         topic_id: TopicId,
         admission: Admission | None,
-    ) -> Sequence[KeyedAck] | None:
-        """As :meth:`append_keyed` for each of ``appends``, in one batch. They are not compressed.
-
-        None: nothing was appended, because they have a key or an id in common, or not all of them
-        would be appended. Raises the errors of the future of :meth:`produce`.
-        """
+    ) -> Sequence[GroupedOutcome]:
+        """As :meth:`append_keyed` for each of ``appends``, which are not compressed. They share a
+        batch where possible. With an ``admission``, those that need the disk may be omitted."""
         return await self._keyed_records.append_together(
             topic, partition, appends, fencing_token, topic_id, admission
         )
@@ -609,6 +610,13 @@ class Broker:
         return await self._keyed_records.read(
             topic, partition, key, version, reverse, max_records, min_offset, topic_id
         )
+
+    async def read_together(
+        self, topic: str, partition: int, reads: Sequence[KeyRead], topic_id: TopicId
+    ) -> Mapping[int, RecordPage]:
+        """As :meth:`read_key` for each of ``reads``, by their numbers. A read is omitted if it
+        fails, or would delay the others."""
+        return await self._keyed_records.read_together(topic, partition, reads, topic_id)
 
     def peek_key(
         self,

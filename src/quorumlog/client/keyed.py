@@ -16,7 +16,9 @@ Concurrent appends to one partition share a call: ``SharedWrites`` collects them
 ``_append_all``. An append may begin in the thread of a blocking caller, and ``enter_loop`` moves it
 to the event loop.
 
-Reads come in pages, whose number of items adapts to the sizes of the items.
+Reads come in pages, whose number of items adapts to the sizes of the items. Concurrent reads in
+one partition share a call too. A read joins only a call that is not sent yet, so it sees every
+append that was acknowledged before it began.
 """
 
 import uuid
@@ -33,6 +35,7 @@ from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import checked_token, token_field
 from quorumlog.client.producing.encoding import encode_within_limit, has_event_times
 from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE, MessageT, PeekKey
@@ -42,6 +45,7 @@ from quorumlog.errors import (
     FailedCondition,
     FailedOffset,
     InvalidArgument,
+    NotFound,
     OutcomeUnknown,
     PermissionDenied,
     QuorumlogError,
@@ -60,6 +64,7 @@ from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+from quorumlog.runtime.call_groups import MAX_GROUP_BYTES, CallGroups
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import as_bytes
@@ -67,6 +72,7 @@ from quorumlog.tracing import hooks
 from quorumlog.types import (
     LOSS_STEP,
     MAX_GROUPED_APPENDS,
+    MAX_GROUPED_READS,
     PAGE_BYTES,
     PRESENT,
     Appended,
@@ -95,6 +101,23 @@ _FITTING_PAGE: Final = 3
 _MAX_PAGE_GROWTH: Final = 4
 _FULL_PAGE: Final = 1000
 """The most records that a node returns."""
+
+_READ_WAIT_S: Final = 0.005
+"""A read waits at most this long for the previous call, which may be waiting for the disk."""
+_MAX_OLDER_LEADERS: Final = 1000
+_MAX_SHARING_RECORDS: Final = 1000
+"""An append with more records fills its call, because it would delay the others."""
+
+_Target = tuple[str, int, TopicId]
+"""A topic, a partition and the id of the topic."""
+
+
+class _Found(NamedTuple):
+    """A node's answer to one read. ``limits_bytes``: it also limits a page by its size."""
+
+    records: Sequence[EncodedRecord]
+    has_more: bool
+    limits_bytes: bool
 
 
 class RecordPage(NamedTuple):
@@ -152,6 +175,9 @@ class KeyedCalls:
         self._routes = routes
         self._request_timeout_s = request_timeout_s
         self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS)
+        self._reads = CallGroups(self._read_all, MAX_GROUPED_READS, _READ_WAIT_S)
+        self._older_leaders: set[_Target] = set()
+        """The partitions whose last response came from a node that takes one read in a call."""
         self._doubts: dict[tuple[str, int, TopicId, bytes], Doubt] = {}
         """The doubts of appends that ended without a result, by topic, partition, topic id and
         record id. If the program repeats such an append, the new call continues with its doubt."""
@@ -246,7 +272,7 @@ class KeyedCalls:
 
     async def _decided(
         self,
-        target: tuple[str, int, TopicId],
+        target: _Target,
         request: pb.AppendKeyedRequest,
         doubt: Doubt,
         *,
@@ -255,11 +281,12 @@ class KeyedCalls:
         """Send ``request``, and return a response that is true of all its attempts.
 
         Args:
-            target: the topic, the partition and the id of the topic.
             has_id: a record has an id. Without one, the leader cannot find the records of an
                 earlier attempt, and the append shares no call with others.
         """
         size_bytes = request.ByteSize() if has_id else None
+        if has_id and request.batch.record_count > _MAX_SHARING_RECORDS:
+            size_bytes = MAX_GROUP_BYTES
         try:
             response = await self._appends.send(target, request, doubt, size_bytes)
         except (RecordIdReused, StaleFencingToken, WrongExpectedOffset):
@@ -274,7 +301,7 @@ class KeyedCalls:
 
     async def _append_all(
         self,
-        target: tuple[str, int, TopicId],
+        target: _Target,
         requests: Sequence[pb.AppendKeyedRequest],
         doubt: Doubt,
     ) -> Sequence[pb.AppendKeyedResponse | None]:
@@ -339,21 +366,55 @@ class KeyedCalls:
             request.partition, request.topic_id = self._partition, parse_topic_id(topic_id)
             if (peeked := self._peek_key(request)) is not None:
                 return self._page(request, *peeked)
-        call = partial(self._call, "ReadKey", request, pb.ReadKeyResponse)
         try:
-            response = await self._at_keys(topic, {key}, topic_id, call)
+            found = await self._at_keys(topic, {key}, topic_id, partial(self._send_read, request))
         except InvalidArgument as error:
             if not _is_too_large(error, request.max_records):
                 raise
             return await self.read(
                 topic, key, version, reverse, _FITTING_PAGE, min_offset, topic_id
             )
-        self._node_limits_bytes = response.has_stream  # both came with release 0.3
+        self._node_limits_bytes = found.limits_bytes
+        return self._page(request, found.records, found.has_more)
+
+    def _send_read(
+        self, request: pb.ReadKeyRequest, partition: int, topic_id: TopicId
+    ) -> Awaitable[_Found]:
+        target = request.topic, partition, topic_id
+        if target in self._older_leaders:
+            return self._reads.send_alone(target, request)
+        return self._reads.send(target, request, len(request.key))
+
+    async def _read_all(
+        self, target: _Target, requests: Sequence[pb.ReadKeyRequest]
+    ) -> Sequence[_Found | None]:
+        """As :meth:`_append_all`, for reads. Those beyond the result are sent alone too."""
+        _, partition, topic_id = target
+        request, *more = requests
+        if more:
+            request = pb.ReadKeyRequest(more=more)
+            request.MergeFrom(requests[0])
+        try:
+            response = await self._call("ReadKey", request, pb.ReadKeyResponse, partition, topic_id)
+        except QuorumlogError as error:
+            if not more or can_retry(error) or isinstance(error, NotFound):
+                raise
+            return ()  # an older node's refusal concerns only the first read
+        if response.takes_more:
+            self._older_leaders.discard(target)
+            if more:
+                found = {page.number: _found_in(page) for page in response.pages[:]}
+                return [found.get(number) for number in range(len(requests))]
+        else:
+            if len(self._older_leaders) >= _MAX_OLDER_LEADERS:
+                self._older_leaders.clear()
+            self._older_leaders.add(target)
         records = [
             (each.record, each.offset, each.timestamp_ms, each.version)
             for each in response.records[:]
         ]
-        return self._page(request, records, response.has_more)
+        # Both the stream and the limit came with release 0.3.
+        return [_Found(records, response.has_more, limits_bytes=response.has_stream)]
 
     def _page(
         self, request: pb.ReadKeyRequest, records: Sequence[EncodedRecord], has_more: bool
@@ -522,6 +583,11 @@ class KeyedCalls:
         return await self._leader_calls.in_one_topic(
             topic, expected_id, self._request_timeout_s, work
         )
+
+
+def _found_in(page: pb.KeyedPage) -> _Found:
+    columns = page.records[:], page.offsets[:], page.timestamps_ms[:], page.versions[:]
+    return _Found(list(zip(*columns, strict=True)), page.has_more, True)
 
 
 def _is_too_large(error: InvalidArgument, count: int) -> bool:

@@ -18,10 +18,10 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 """
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from quorumlog.errors import (
     InvariantViolation,
@@ -41,14 +41,15 @@ from quorumlog.log.key_index.store import DamagedIndex, Entry, Found, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
-from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
+from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.partition.key_pages import KeyPages, KnownPage
 from quorumlog.partition.key_reads import read_from_log
 from quorumlog.partition.uploaded import UploadedRecords
+from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock
+from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
@@ -81,15 +82,6 @@ _CATCH_UP_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.05
 
 
-class _LookedUp(NamedTuple):
-    """The outcome of ``prepare`` for an append that has waited, and is about to be repeated."""
-
-    draft: Draft
-    conditions: ExpectedVersions | None
-    last_index: int
-    outcome: PreparedBatch | Exception
-
-
 class PartitionKeyIndex:
     """The key index of one replica, for callers in the event loop.
 
@@ -114,7 +106,6 @@ class PartitionKeyIndex:
         self._owner_of_pages = object()
         """Not this index itself, because its pages stay in the cache after it is closed."""
         self.lookups = KeyLookups(replica, self._index, self._appends)
-        self._looked_up: _LookedUp | None = None
         self._stall = ""
         """Why the index has last failed to advance, as the end of an error message; or empty."""
         self._is_closing = False
@@ -149,7 +140,7 @@ class PartitionKeyIndex:
         self._index.stop()
         if self._advancing is not None:
             await asyncio.wait([self._advancing])
-        await self.lookups.until_returned()
+        await self.lookups.close()
         await self._executor.run(self._index.close)
 
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
@@ -162,9 +153,11 @@ class PartitionKeyIndex:
         if self._build_index and conditions is not None and self._must_wait_for_build():
             raise IndexBehind
         try:
-            prepared = self._prepare(draft, conditions)
-        except WouldBlock:
-            raise LookupNeeded(partial(self._look_up, draft, conditions)) from None
+            prepared = self.lookups.prepare(draft, conditions)
+        except IndexBehind:
+            if conditions is not None:
+                raise
+            return PreparedBatch(draft, (), ())
         except DamagedIndex as error:
             self._damage = error
             self.advance()
@@ -175,33 +168,6 @@ class PartitionKeyIndex:
         if self._appends.held_records > _HELD_RECORDS and not self._stall:
             self.advance()
         return prepared
-
-    def _prepare(self, draft: Draft, conditions: ExpectedVersions | None) -> PreparedBatch:
-        known, self._looked_up = self._looked_up, None
-        if (
-            known is None
-            or known.last_index != self.replica.log.last_index
-            or (known.draft, known.conditions) != (draft, conditions)
-        ):
-            prepare = partial(self._appends.prepare, draft, conditions)
-            return self.lookups.at_once(prepare, draft.record_count)
-        if isinstance(known.outcome, Exception):
-            raise known.outcome
-        return known.outcome
-
-    async def _look_up(self, draft: Draft, conditions: ExpectedVersions | None) -> None:
-        prepare = partial(self._appends.prepare, draft, conditions)
-        outcome: PreparedBatch | Exception
-        try:
-            outcome = await self.lookups.run(prepare, draft.record_count)
-        except Exception as error:
-            outcome = _closed() if self._is_closing else error
-        self._looked_up = _LookedUp(draft, conditions, self.replica.log.last_index, outcome)
-        # Another check may refuse the append before it asks for this.
-        asyncio.get_running_loop().call_soon(self._forget_lookup)
-
-    def _forget_lookup(self) -> None:
-        self._looked_up = None
 
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
@@ -325,11 +291,28 @@ class PartitionKeyIndex:
             raise WouldBlock
         return older + page.records, len(entries) == limit
 
+    async def read_together(self, reads: Sequence[KeyRead]) -> Mapping[int, RecordPage]:
+        """As :meth:`read` at the leader, for those of ``reads`` that are quick and succeed."""
+        from quorumlog.partition.read_groups import ReadGroup
+
+        if self._damage is not None or (self._build_index and self._must_wait_for_build()):
+            return {}
+        index = self._index
+        before = index.deletions, index.discards
+        try:
+            await self.lookups.follow()
+            group = cached(partial(ReadGroup, self.replica, self._appends, reads))
+        except (IndexBehind, DamagedIndex, WouldBlock):
+            return {}
+        pages = await group.pages()
+        is_valid = before == (index.deletions, index.discards) and not self._is_closing
+        return pages if is_valid else {}
+
     def follow_log(self) -> None:
         """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by
         key does this work, and gets its error."""
         try:
-            self.lookups.at_once(self._appends.follow)
+            self.lookups.follow_at_once()
         except InvariantViolation:
             raise
         except (WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
@@ -395,8 +378,9 @@ class PartitionKeyIndex:
             committed = range(min_offset, replica.high_watermark.value)
             plan = partial(self._appends.query, key, version, limit, committed, reverse=reverse)
             try:
-                query = await self.lookups.run(plan)
-            except IndexBehind:
+                await self.lookups.follow()
+                query = cached(plan)
+            except (IndexBehind, WouldBlock):
                 query = None
             if query is not None:
                 entries = await replica.read(query)

@@ -1,26 +1,33 @@
 """Keeps the lookups of a keyed append out of the event loop, and atomic with the append.
 
-``KeyedAppends`` checks an append against the end of the log, for which it may read the log and the
-key index. The loop calls it if memory has all that it needs. Otherwise the loop *lends* it to a
-thread, and the other calls by key of this partition wait. So no record is appended between the
-check and the append, however long the disk takes.
+``KeyedAppends`` checks an append against the end of the log, for which it queries the key index.
+The loop does that if memory has all that it needs. Otherwise the append *claims* its keys and
+record ids, and a thread checks it. Only appends with one of these wait, in the order of their
+claims. So the result still holds when the thread returns, whatever was appended meanwhile.
+
+Before any call by key, ``KeyedAppends`` has to *follow* the log to its end. After an election or a
+large batch, a thread does that too, and all calls wait for it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Set
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.errors import NotLeader
-from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend, PreparedBatch
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work
+from quorumlog.types import ExpectedVersions
 
 T = TypeVar("T")
 
 _LOOP_RECORDS: Final = 256
-"""Work on more records than these takes too long for the event loop."""
+"""Work on more records or conditions than these takes too long for the event loop."""
 
 
 class LookupNeeded(Exception):
@@ -32,95 +39,205 @@ class LookupNeeded(Exception):
         self.wait = wait
 
 
+class _LookedUp(NamedTuple):
+    """The outcome of the check of an append that has waited, and is about to be repeated."""
+
+    draft: Draft
+    conditions: ExpectedVersions | None
+    last_index: int
+    outcome: PreparedBatch | Exception
+
+
 class KeyLookups:
-    """Runs the calls of a leader's ``appends``, one at a time. ``records`` is the number of records
-    that a call has to check."""
+    """Runs the calls of a leader's ``appends``."""
 
     def __init__(self, replica: Replica, index: KeyIndex, appends: KeyedAppends) -> None:
         self._replica = replica
         self._index = index
         self._appends = appends
         self._term = 0
-        self._lending = asyncio.Lock()
-        self._returned = asyncio.Event()
-        """Calls that need no thread wait for this instead of the lock. They then continue in the
-        same iteration of the loop, and share a flush."""
-        self._returned.set()
-        self._waiting = 0
+        self._following: asyncio.Task[None] | None = None
+        """While this runs, a thread changes ``appends``."""
+        self._claims: dict[asyncio.Event, Set[bytes]] = {}
+        """The end of each claim, with its keys and ids, oldest first. A waiting call has one."""
+        self._looked_up: _LookedUp | None = None
+        self._is_closed = False
 
     @property
     def is_current(self) -> bool:
-        """Whether ``appends`` has followed this term, and is not lent. Any thread may ask."""
-        return self._term == self._replica.core.term and self._returned.is_set()
+        """Whether ``appends`` is of this term, and no thread changes it. Any thread may ask."""
+        return self._term == self._replica.core.term and self._following is None
 
-    def at_once(self, call: Callable[[], T], records: int = 0) -> T:
-        """Return the result of ``call``, or raise WouldBlock."""
-        if not self._returned.is_set():
+    async def close(self) -> None:
+        """Refuse the calls that wait, because their threads may find the index closed."""
+        self._is_closed = True
+        if self._following is not None:
+            await asyncio.wait([self._following])
+
+    def prepare(self, draft: Draft, conditions: ExpectedVersions | None) -> PreparedBatch:
+        """As :meth:`KeyedAppends.prepare`. Also raises LookupNeeded and NotLeader, and IndexBehind
+        even without conditions."""
+        known, self._looked_up = self._looked_up, None
+        if (
+            known is not None
+            and known.last_index == self._replica.log.last_index
+            and (known.draft, known.conditions) == (draft, conditions)
+        ):
+            if isinstance(known.outcome, Exception):
+                raise known.outcome
+            return self._appends.expect(known.outcome)
+        append = None
+        if fits_loop(draft, conditions):
+            append = ParsedAppend(draft, conditions)
+            try:
+                return self._appends.expect(self.check_at_once(append))
+            except WouldBlock:
+                pass
+        raise LookupNeeded(partial(self._look_up, draft, conditions, append))
+
+    def check_at_once(self, append: ParsedAppend) -> PreparedBatch:
+        """As :meth:`KeyedAppends.check`, at the end of the log. Also raises WouldBlock and
+        IndexBehind."""
+        if self._claims and self._claims_on(append.names()):
             raise WouldBlock
-        self._follow_term()
-        if records + self._appends.backlog() > _LOOP_RECORDS:
+        discards = self._index.discards
+        self.follow_at_once()
+        try:
+            return cached(partial(self._appends.check, append))
+        finally:
+            if discards != self._index.discards:
+                raise WouldBlock  # neither a result nor a refusal counts
+
+    @asynccontextmanager
+    async def claim(self, names: Set[bytes]) -> AsyncIterator[None]:
+        """Wait for the earlier claims on these keys and ids. Later appends with one of them wait
+        until the task suspends after the block."""
+        earlier = self._claims_on(names)
+        ended = asyncio.Event()
+        self._claims[ended] = names
+        try:
+            # The newest usually ends last, so the task is woken once.
+            for each in reversed(earlier):
+                await each.wait()
+            yield
+        finally:
+            del self._claims[ended]
+            ended.set()
+
+    def follow_at_once(self) -> None:
+        """As :meth:`KeyedAppends.follow`, or raise WouldBlock."""
+        if self._following is not None:
             raise WouldBlock
-        return cached(call)
-
-    async def run(self, call: Callable[[], T], records: int = 0) -> T:
-        """Return the result of ``call``, which holds until the next ``await``. Raises NotLeader."""
-        await self.until_returned()
-        try:
-            return self.at_once(call, records)
-        except WouldBlock:
-            pass
-        await self._lending.acquire()
-        job: asyncio.Future[T] | None = None
-        try:
-            self._returned.clear()
-            while self._replica.serving:
-                self._follow_term()
-                before = self._basis()
-                # Not as a read, or the partition would wait behind the replays of this client.
-                job = asyncio.ensure_future(self._replica.reads.in_thread(call, Work.BULK_WRITE))
-                job.add_done_callback(retrieve_error)
-                await asyncio.wait([job])
-                if self._basis() == before:
-                    return job.result()
-                self._appends.reset()
-            raise NotLeader("the leader has changed during a lookup in the key index")
-        finally:
-            if job is None or job.done():
-                self._take_back()
-            else:
-                # The caller was cancelled, which does not stop the thread.
-                job.add_done_callback(lambda _: self._take_back())
-
-    async def until_returned(self) -> None:
-        """Return when no thread is checking an append."""
-        if self._waiting and self._returned.is_set():
-            # The calls that were just woken come first. A task with many batches would otherwise
-            # begin each lookup before they run.
-            await asyncio.sleep(0)
-        self._waiting += 1
-        try:
-            while not self._returned.is_set():
-                await self._returned.wait()
-        finally:
-            self._waiting -= 1
-
-    def _take_back(self) -> None:
-        self._returned.set()
-        self._lending.release()
-
-    def _basis(self) -> tuple[int, ...]:
-        """If this changes during a call in a thread, its result or error is void."""
-        replica, index = self._replica, self._index
-        log = replica.log
-        offsets = index.start_offset, log.start_offset, log.end_offset
-        return replica.core.term, replica.serving, index.discards, *offsets
-
-    def _follow_term(self) -> None:
         term = self._replica.core.term
         if term != self._term:
             # Another node led in the meantime. The log may have other batches at its end.
             self._appends.reset()
             self._term = term
+        if not self._appends.has_followed:
+            if self._appends.backlog() > _LOOP_RECORDS:
+                raise WouldBlock
+            cached(self._appends.follow)
+
+    async def follow(self) -> None:
+        """As :meth:`KeyedAppends.follow`, which holds until the next ``await``. Also raises
+        NotLeader."""
+        while True:
+            self._check_serves()
+            try:
+                return self.follow_at_once()
+            except WouldBlock:
+                pass
+            if self._following is None:
+                # In a task, because the cancellation of this call would not stop the thread.
+                self._following = asyncio.ensure_future(self._follow_in_thread())
+                self._following.add_done_callback(retrieve_error)
+            following = self._following
+            await asyncio.wait([following])
+            self._check_serves()
+            following.result()
+
+    async def _follow_in_thread(self) -> None:
+        before = self._log_state()
+        try:
+            # In a class of its own, or the partition would wait behind the lookups of this client.
+            await self._replica.reads.in_thread(self._appends.follow, Work.CATCH_UP)
+        except Exception:
+            if self._log_state() == before:
+                raise
+        finally:
+            self._following = None
+        if self._log_state() != before:
+            self._appends.reset()
+
+    async def _look_up(
+        self, draft: Draft, conditions: ExpectedVersions | None, append: ParsedAppend | None
+    ) -> None:
+        """``append`` is None if it is too large for the event loop."""
+        outcome: PreparedBatch | Exception
+        try:
+            if append is None:
+                parse = partial(_parse, draft, conditions)
+                append, names = await self._replica.reads.in_thread(parse, Work.BULK_WRITE)
+            else:
+                names = append.names()
+            async with self.claim(names):
+                outcome = await self._check_claimed(append)
+        except Exception as error:
+            outcome = error
+        self._looked_up = _LookedUp(draft, conditions, self._replica.log.last_index, outcome)
+        # Another check may refuse the append before it asks for this.
+        asyncio.get_running_loop().call_soon(self._forget_lookup)
+
+    async def _check_claimed(self, append: ParsedAppend) -> PreparedBatch | Exception:
+        index, appends = self._index, self._appends
+        check = partial(appends.check, append)
+        reads = self._replica.reads
+        run = reads.run if fits_loop(append.draft, append.conditions) else reads.in_thread
+        while True:
+            discards = index.discards
+            await self.follow()
+            before = self._term, discards, appends.resets
+            start_offset = index.start_offset
+            outcome: PreparedBatch | Exception
+            try:
+                # Not as a read, or it would wait behind the replays of this client.
+                outcome = await run(check, Work.BULK_WRITE)
+            except Exception as error:
+                outcome = error
+            self._check_serves()
+            # Retention voids only a check that it concerns, or a long one could starve.
+            is_expired = append.relies_on(range(start_offset, index.start_offset))
+            after = self._replica.core.term, index.discards, appends.resets
+            if before == after and not is_expired:
+                return outcome
+
+    def _claims_on(self, names: Set[bytes]) -> list[asyncio.Event]:
+        return [ended for ended, claimed in self._claims.items() if not claimed.isdisjoint(names)]
+
+    def _forget_lookup(self) -> None:
+        self._looked_up = None
+
+    def _check_serves(self) -> None:
+        if self._is_closed:
+            raise NotLeader("this node has closed the key index of the partition")
+        if not self._replica.serving:
+            raise NotLeader("the leader has changed during a lookup in the key index")
+
+    def _log_state(self) -> tuple[int, ...]:
+        """If this changes while a thread follows the log, its result or error is void."""
+        replica, index = self._replica, self._index
+        offsets = index.start_offset, replica.log.start_offset
+        return replica.core.term, replica.serving, index.discards, *offsets
+
+
+def fits_loop(draft: Draft, conditions: ExpectedVersions | None) -> bool:
+    """Whether an append is small enough to be checked in the event loop."""
+    return draft.record_count <= _LOOP_RECORDS and len(conditions or ()) <= _LOOP_RECORDS
+
+
+def _parse(draft: Draft, conditions: ExpectedVersions | None) -> tuple[ParsedAppend, Set[bytes]]:
+    append = ParsedAppend(draft, conditions)
+    return append, append.names()
 
 
 async def after_lookups(append: Callable[[], T]) -> T:

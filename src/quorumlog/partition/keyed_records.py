@@ -10,7 +10,8 @@ was appended.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -27,16 +28,23 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.format.batch import Draft, Kind
-from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
+from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId, PreparedBatch
 from quorumlog.log.key_index.conditions import prepare_if_met
-from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
+from quorumlog.log.key_index.joining import Append, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.partition.key_index import PartitionKeyIndex
-from quorumlog.partition.key_lookups import LookupNeeded, after_lookups
+from quorumlog.partition.key_lookups import after_lookups
 from quorumlog.partition.leader import ClientStateHandler, Lead, LedPartition
 from quorumlog.partition.uploaded import start_of
-from quorumlog.partition.values import KeyedAck, KeyPage, ProduceAck, RecordPage
+from quorumlog.partition.values import (
+    GroupedOutcome,
+    KeyedAck,
+    KeyPage,
+    KeyRead,
+    ProduceAck,
+    RecordPage,
+)
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
@@ -86,30 +94,31 @@ class KeyedRecordHandler:
         topic_id: TopicId,
         checkpoint: CheckpointMove | None,
         admission: Admission | None,
+        order: asyncio.Lock | None,
     ) -> KeyedAck:
         """Append ``draft`` if the conditions are met, for :meth:`Broker.append_keyed`.
 
-        No other batch comes between the check and the append, see :mod:`.key_lookups`. After each
-        wait, everything else is checked again.
+        No batch with one of its keys or ids comes between the check and the append, see
+        :mod:`.key_lookups`. After each wait, everything else is checked again.
         """
         if draft.record_count > _BULK_RECORDS:
             await defer(Work.BULK_WRITE)
+        led, index = self._admitted(topic, partition, topic_id, admission)
+
+        def check() -> PreparedBatch:
+            nonlocal led, index
+            led, index = self._admitted(topic, partition, topic_id, admission)
+            return prepare_if_met(
+                partial(index.prepare, draft, conditions),
+                expected_end,
+                led.replica.log.end_offset,
+                None if checkpoint is None else led.check_move(checkpoint),
+            )
+
         while True:
-            led = self.lead(topic, partition, topic_id)
-            index = self._index_of(led, topic)
-            if admission is not None:
-                admission.check(led.replica.core.term)
-            last_index = int(led.replica.log.last_index)
             try:
-                prepared = prepare_if_met(
-                    partial(index.prepare, draft, conditions),
-                    expected_end,
-                    led.replica.log.end_offset,
-                    None if checkpoint is None else led.check_move(checkpoint),
-                )
-            except LookupNeeded as lookup:
-                await lookup.wait()
-                continue
+                async with order or nullcontext():
+                    prepared = await after_lookups(check)
             except KnownRecordId as known:
                 earlier = await self._earlier(led, index, draft, known)
                 if earlier is not None:
@@ -121,7 +130,7 @@ class KeyedRecordHandler:
             except (ConditionFailed, WrongExpectedOffset):
                 _check_remembered(led, admission)
                 # The refusal is only final when everything that it is based on is committed.
-                await self._commit_through(led, last_index)
+                await self._commit_through(led, led.replica.log.last_index)
                 await led.read_barrier()
                 raise
             _check_remembered(led, admission)
@@ -134,37 +143,41 @@ class KeyedRecordHandler:
         self,
         topic: str,
         partition: int,
-        appends: Sequence[tuple[Draft, ExpectedVersions]],
+        appends: Sequence[Append],
         fencing_token: int,
         topic_id: TopicId,
         admission: Admission | None,
-    ) -> Sequence[KeyedAck] | None:
-        """Append several requests as one batch, for :meth:`Broker.append_together`.
+    ) -> Sequence[GroupedOutcome]:
+        """Append several requests with few batches, for :meth:`Broker.append_together`."""
+        lead = partial(self._admitted, topic, partition, topic_id, admission)
+        order = asyncio.Lock()
 
-        Returns None, and has appended nothing, if any of them needs separate handling.
-        """
-        draft, conditions = joined(appends)
+        def join(some: Sequence[Append]) -> Awaitable[list[KeyedAck]] | None:
+            try:
+                led, index = lead()
+                prepared = index.prepare(*joined(some))
+                shares = shares_of(some, prepared)
+                _check_remembered(led, admission)
+                return _acks(shares, self.append_records(led, prepared.draft, fencing_token, None))
+            except InvariantViolation:
+                raise
+            except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
+                return None
 
-        def append() -> "tuple[list[tuple[int, tuple[int, ...]]], asyncio.Future[ProduceAck]]":
-            led = self.lead(topic, partition, topic_id)
-            if admission is not None:
-                admission.check(led.replica.core.term)
-            prepared = self._index_of(led, topic).prepare(draft, conditions)
-            shares = shares_of(appends, prepared)
-            _check_remembered(led, admission)
-            return shares, self.append_records(led, prepared.draft, fencing_token, None)
+        def alone(append: Append) -> Awaitable[KeyedAck]:
+            return self.append(
+                topic, partition, *append, None, fencing_token, topic_id, None, admission, order
+            )
+
+        from quorumlog.partition.append_groups import AppendGroup
 
         try:
-            shares, outcome = await after_lookups(append)
-        except InvariantViolation:
-            raise
-        except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
-            return None
-        ack = await outcome
-        return [
-            KeyedAck(ack.base_offset + delta, ack.timestamp_ms, versions)
-            for delta, versions in shares
-        ]
+            _, index = lead()
+        except QuorumlogError as error:
+            return [error] * len(appends)
+        # Only a caller with an admission is known to send an omitted append again.
+        group = AppendGroup(appends, index.lookups, join, alone, may_omit=admission is not None)
+        return await group.outcomes()
 
     async def read(
         self,
@@ -191,6 +204,13 @@ class KeyedRecordHandler:
                 # The records were deleted in the meantime, unless a repair has left a hole.
                 min_offset = max(min_offset, error.start)
                 continue
+
+    async def read_together(
+        self, topic: str, partition: int, reads: Sequence[KeyRead], topic_id: TopicId
+    ) -> Mapping[int, RecordPage]:
+        """Make several reads behind one read barrier, for :meth:`Broker.read_together`."""
+        index = await self._current_index(topic, partition, topic_id)
+        return await index.read_together(reads)
 
     def peek(
         self,
@@ -239,8 +259,8 @@ class KeyedRecordHandler:
                 await self.client_state.fence(topic, partition, fencing_token, topic_id)
             return
         # A thread may be checking that a key still has the records which this deletes.
-        await index.lookups.until_returned()
-        led = self.lead(topic, partition, topic_id)
+        async with index.lookups.claim({key}):
+            led = self.lead(topic, partition, topic_id)
         if led.replica is not index.replica:
             raise NotLeader("the partition was opened again during the truncation")
         if fencing_token:
@@ -252,6 +272,15 @@ class KeyedRecordHandler:
             raise OutcomeUnknown(
                 f"the truncation was not committed within {_COMMIT_TIMEOUT_S:g} s: {SLOW_COMMIT}"
             ) from None
+
+    def _admitted(
+        self, topic: str, partition: int, topic_id: TopicId, admission: Admission | None
+    ) -> tuple[LedPartition, PartitionKeyIndex]:
+        led = self.lead(topic, partition, topic_id)
+        index = self._index_of(led, topic)
+        if admission is not None:
+            admission.check(led.replica.core.term)
+        return led, index
 
     async def _current_index(
         self, topic: str, partition: int, topic_id: TopicId
@@ -308,6 +337,15 @@ class KeyedRecordHandler:
                 await outcome
             except OutcomeUnknown as error:
                 raise NotLeader("the leader changed before the append") from error
+
+
+async def _acks(
+    shares: Sequence[tuple[int, tuple[int, ...]]], outcome: Awaitable[ProduceAck]
+) -> list[KeyedAck]:
+    ack = await outcome
+    return [
+        KeyedAck(ack.base_offset + delta, ack.timestamp_ms, versions) for delta, versions in shares
+    ]
 
 
 def _page_limit(max_records: int) -> int:

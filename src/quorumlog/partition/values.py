@@ -79,6 +79,20 @@ class KeyedAck:
     is_duplicate: bool = False
 
 
+GroupedOutcome = KeyedAck | BaseException | None
+"""The result or error of one append among several. None: it was omitted, and has had no effect."""
+
+
+class KeyRead(NamedTuple):
+    """The arguments of :meth:`Broker.read_key` that say which records to read."""
+
+    key: bytes
+    version: int
+    reverse: bool
+    max_records: int
+    min_offset: int
+
+
 @dataclass(slots=True)
 class RecordPage:
     """Some records of a key. ``has_more``: there may be more after them."""

@@ -20,7 +20,7 @@ R = TypeVar("R")
 _MAX_WAIT_S: Final = 0.02
 """A request waits for the previous call at most this long, so a slow call holds up no others."""
 
-_MAX_GROUP_BYTES: Final = 1024 * 1024
+MAX_GROUP_BYTES: Final = 1024 * 1024
 
 
 @dataclass(slots=True, eq=False)
@@ -47,11 +47,15 @@ class CallGroups(Generic[K, Q, R]):
     joins a group. The task that opened a group sends it, so nothing runs in the background."""
 
     def __init__(
-        self, send: Callable[[K, Sequence[Q]], Awaitable[Sequence[R | None]]], max_requests: int
+        self,
+        send: Callable[[K, Sequence[Q]], Awaitable[Sequence[R | None]]],
+        max_requests: int,
+        max_wait_s: float = _MAX_WAIT_S,
     ) -> None:
         """``send`` returns a response for each request. None: send that request alone."""
         self._send = send
         self._max_requests = max_requests
+        self._max_wait_s = max_wait_s
         self._newest: dict[tuple[asyncio.AbstractEventLoop, K], _Group[Q, R]] = {}
         """A call from another event loop must not wait for this one. It fails in ``send``."""
 
@@ -77,7 +81,7 @@ class CallGroups(Generic[K, Q, R]):
         return responses[0]
 
     def _accepts(self, group: _Group[Q, R], size_bytes: int) -> bool:
-        has_room = group.size_bytes + size_bytes <= _MAX_GROUP_BYTES
+        has_room = group.size_bytes + size_bytes <= MAX_GROUP_BYTES
         return has_room and not group.is_sent and len(group.calls) < self._max_requests
 
     async def _join(self, group: _Group[Q, R], call: _Call[Q, R], size_bytes: int) -> None:
@@ -102,7 +106,7 @@ class CallGroups(Generic[K, Q, R]):
                 await asyncio.sleep(0)  # the other tasks of that group may have requests too
             elif previous is not None:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_MAX_WAIT_S):
+                    async with asyncio.timeout(self._max_wait_s):
                         await previous.done.wait()
             group.is_sent = True
             responses = await self._send(key[1], [call.request for call in group.calls])

@@ -80,7 +80,7 @@ def compare_entries(seed: int) -> int:
 
 
 @pytest.mark.parametrize("by_truncation", [False, True])
-def test_a_span_needs_one_query_until_its_first_record_is_deleted(by_truncation: bool) -> None:
+def test_a_span_is_met_until_its_first_record_is_deleted(by_truncation: bool) -> None:
     leader, draft = Leader(), Draft.of(encode_body([RecordData(b"value", b"a")]), 1)
 
     def index_all() -> None:
@@ -91,10 +91,7 @@ def test_a_span_needs_one_query_until_its_first_record_is_deleted(by_truncation:
         leader.append(draft)
     index_all()
     whole_key = {b"a": KeySpan(first_offset=0, last_offset=2, incarnation=0)}
-    with patch.object(leader.index, "entries", wraps=leader.index.entries) as queries:
-        for _ in range(3):
-            leader.appends.prepare(draft, whole_key)
-    assert queries.call_count == 1
+    assert leader.appends.prepare(draft, whole_key).versions == (3,)
 
     if by_truncation:
         leader.append(Truncation(b"a", Offset(1)).draft())

@@ -224,7 +224,7 @@ class AppendKeyedGroupResponse(_message.Message):
     def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., has_stream: bool = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
-    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset", "seen_offsets")
+    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset", "seen_offsets", "more")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -234,6 +234,7 @@ class ReadKeyRequest(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     MIN_OFFSET_FIELD_NUMBER: _ClassVar[int]
     SEEN_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     key: bytes
@@ -243,7 +244,8 @@ class ReadKeyRequest(_message.Message):
     topic_id: int
     min_offset: int
     seen_offsets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ..., seen_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+    more: _containers.RepeatedCompositeFieldContainer[ReadKeyRequest]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ..., seen_offsets: _Optional[_Iterable[int]] = ..., more: _Optional[_Iterable[_Union[ReadKeyRequest, _Mapping]]] = ...) -> None: ...
 
 class TruncateKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "before_version", "topic_id", "fencing_token")
@@ -278,14 +280,34 @@ class KeyedRecord(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., version: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., record: _Optional[bytes] = ...) -> None: ...
 
 class ReadKeyResponse(_message.Message):
-    __slots__ = ("records", "has_more", "has_stream")
+    __slots__ = ("records", "has_more", "has_stream", "takes_more", "pages")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
+    TAKES_MORE_FIELD_NUMBER: _ClassVar[int]
+    PAGES_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[KeyedRecord]
     has_more: bool
     has_stream: bool
-    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ...) -> None: ...
+    takes_more: bool
+    pages: _containers.RepeatedCompositeFieldContainer[KeyedPage]
+    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ..., takes_more: bool = ..., pages: _Optional[_Iterable[_Union[KeyedPage, _Mapping]]] = ...) -> None: ...
+
+class KeyedPage(_message.Message):
+    __slots__ = ("number", "records", "offsets", "timestamps_ms", "versions", "has_more")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMPS_MS_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    records: _containers.RepeatedScalarFieldContainer[bytes]
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    timestamps_ms: _containers.RepeatedScalarFieldContainer[int]
+    versions: _containers.RepeatedScalarFieldContainer[int]
+    has_more: bool
+    def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ...) -> None: ...
 
 class ListKeysRequest(_message.Message):
     __slots__ = ("topic", "partition", "prefix", "after", "max_keys", "topic_id")
