@@ -36,6 +36,7 @@ from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.cached_reads import may_block
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
 from quorumlog.types import Buffer, RaftGroupId
 
@@ -379,6 +380,10 @@ class _File:
             self._users -= 1
 
     def read_at(self, byte_position: int, size_bytes: int) -> bytes:
+        if not (may_block() or self._disk.has_lost_files):
+            # This read waits for nothing, so it may keep the mutex, which is faster than `with`.
+            with self._mutex:
+                return (self.system_file or self._open()).read_at(byte_position, size_bytes)
         with self as file:
             return file.read_at(byte_position, size_bytes)
 
