@@ -59,7 +59,7 @@ class LogConfig:
     fsync: str = FSYNC_ALWAYS
     fsync_interval_s: float = 0.1
     max_open_segments: int = 1024
-    keys: "lazy.KeyRing | None" = None
+    keys: "(lazy.KeyRing) | None" = None
     is_segment_full: Callable[[int, int], bool] | None = None
 
     def __post_init__(self) -> None:

@@ -47,7 +47,7 @@ class MaintenanceReport:
     start_offset: Offset
     segments_removed: int
     is_rolled: bool
-    compaction: "lazy.CompactionReport | None"
+    compaction: "(lazy.CompactionReport) | None"
     errors: tuple[QuorumlogError, ...]
 
 

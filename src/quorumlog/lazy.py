@@ -3,6 +3,9 @@
 ``typing.get_type_hints`` cannot resolve a name that is imported under ``if TYPE_CHECKING``. It can
 resolve ``"lazy.Tls"``, and only then is that class imported. ``lazy.pyi`` lists the names, for type
 checkers and for this module. Use them only in annotations: the import contracts do not see them.
+
+From Python 3.15 on, a dataclass looks up the name with which the annotation of a field begins. So
+put it in parentheses there.
 """
 
 from functools import cache

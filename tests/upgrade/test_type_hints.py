@@ -1,5 +1,6 @@
 """``typing.get_type_hints`` works on the whole public API, as injectors and validators need."""
 
+import ast
 import inspect
 import os
 import subprocess
@@ -16,6 +17,7 @@ import quorumlog
 from upgrade.surface import public_objects
 
 ROOT = Path(__file__).parents[2]
+SOURCES = ("api", "discovery", "log", "replication", "src")
 
 NEED_THEIR_LIBRARY = ("quorumlog.eventsourcing", "quorumlog.outbox.relay", "quorumlog.outbox.sync")
 """A base install cannot import these."""
@@ -81,3 +83,19 @@ def test_a_hint_is_the_real_class():
         "return": quorumlog.ClusterInfo
     }
     assert typing.get_type_hints(quorumlog.LogRead.to_arrow)["return"] is pyarrow.RecordBatchReader
+
+
+def test_no_field_of_a_dataclass_begins_with_a_lazy_name():
+    paths = [path for root in SOURCES for path in (ROOT / root).rglob("*.py")]
+    trees = [ast.parse(text) for path in paths if '"lazy.' in (text := path.read_text())]
+    annotations = [
+        ast.unparse(field.annotation)
+        for tree in trees
+        for each in ast.walk(tree)
+        if isinstance(each, ast.ClassDef)
+        and "dataclass" in str([*map(ast.unparse, each.decorator_list)])
+        for field in each.body
+        if isinstance(field, ast.AnnAssign)
+    ]
+    assert any("lazy." in each for each in annotations)
+    assert not [each for each in annotations if each.startswith("'lazy.")]
