@@ -2,6 +2,6 @@
 on.
 
 It is derived from the log, and can be built again from it. In reading order: ``versions``,
-``store`` with ``sqlite_store`` and ``buffered_store``, ``index`` with ``entry_cache``, then
-``appends`` for writers and ``reading`` for readers. ``building`` is for restores.
+``store`` with ``runs`` and ``files``, ``index``, then ``appends`` for writers and ``reading`` for
+readers. ``building`` is for restores, and ``sqlite_store`` for the indexes of earlier releases.
 """

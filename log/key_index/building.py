@@ -9,13 +9,13 @@ from typing import Final
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Kind
+from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.store import DamagedIndex
+from quorumlog.log.key_index.store import Conversion, DamagedIndex
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import SystemDisk
 
 _log = get_logger(__name__)
 
@@ -34,27 +34,25 @@ def has_versions(log: Log) -> bool:
     return False
 
 
-def build_key_index(log: Log, path: str) -> None:
-    """Create or complete the index of ``log`` in the SQLite file ``path``. Blocks. No batch of the
-    log may be truncated later.
+def build_key_index(log: Log, files: IndexFiles) -> None:
+    """Create or complete the index of ``log``. Blocks. No batch of the log may be truncated later.
 
-    The log is usable without that file. So a failure only logs a warning and removes the file.
+    The log is usable without an index. So a failure only logs a warning and removes its files.
     """
-    # Imported here, because most logs do not need SQLite.
-    from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
-
-    disk = SystemDisk()
     try:
-        # SQLite would create it without write permission for the group, whatever the umask.
-        disk.open(path, create=True).close()
-        with closing(KeyIndex(log, SqliteKeyStore(path))) as index:
+        store = files.open()
+        with closing(KeyIndex(log, store)) as index:
             index.open()
             index.advance(log.last_index)
+            # A conversion is left to the node, which serves meanwhile.
+            if not isinstance(store, Conversion):
+                store.flush()
+                while store.needs_maintenance(0):
+                    store.maintain(0)
     except (DamagedIndex, QuorumlogError, OSError) as error:
         _log.warning("key_index_not_built", error=str(error))
-        for suffix in ("", "-wal", "-shm"):
-            with suppress(OSError):
-                disk.remove(path + suffix)
+        with suppress(OSError):
+            files.remove()
     positions = PositionWriter(log)
     while positions.step():
         pass

@@ -26,15 +26,15 @@ from contextlib import suppress
 from itertools import chain, zip_longest
 from struct import Struct
 from threading import Lock
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
-from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
+from quorumlog.errors import DiskFull, IndexOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, Kind
-from quorumlog.log.key_index.entry_cache import EntryCache
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
+    Conversion,
     Covered,
     DamagedIndex,
     Entry,
@@ -45,9 +45,12 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
-from quorumlog.runtime.cached_reads import WouldBlock
+from quorumlog.log.segments.disk_errors import IgnoredOSErrors
+from quorumlog.runtime.cached_reads import cached
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
+
+T = TypeVar("T")
 
 _log = get_logger(__name__)
 
@@ -55,6 +58,15 @@ _ATTEMPTS: Final = 3
 
 _MANY_RECORDS: Final = 100_000
 """The entries of fewer deleted records are not worth a pass through the whole store."""
+
+_REPORTED_RECORDS: Final = 100_000
+"""A build logs its progress after each tenth, but only after this many records."""
+
+_STEP_BYTES: Final = 256 * 1024
+"""One step of a conversion reads this much of the log."""
+
+_RETRY_S: Final = 10.0
+"""The pause after maintenance has failed, as on a full disk."""
 
 _IDENTITY: Final = Struct("<QQQ")
 """Term, base offset and timestamp of a batch."""
@@ -97,37 +109,47 @@ class KeyIndex:
             when this number changes. It also increases before a tombstone or truncation is written.
         discards: increases before the store is cleared. A query during which this number changes
             may have missed entries.
+        successor: during a conversion, the index that builds the new store. The owner passes it
+            the batches of ``older`` too.
     """
 
     def __init__(
-        self,
-        log: ReadableLog,
-        store: KeyStore,
-        older: OlderRecords | None = None,
-        *,
-        caches: bool = False,
+        self, log: ReadableLog, store: KeyStore | Conversion, older: OlderRecords | None = None
     ) -> None:
-        """The owner passes the batches of ``older`` to :meth:`add_older`. With ``caches``,
-        queries use an :class:`EntryCache`."""
+        """The owner passes the batches of ``older`` to :meth:`add_older`."""
         self.deletions = self.discards = 0
-        self._cache = EntryCache(store) if caches else None
-        self._entries = self._cache or store
+        self.successor: KeyIndex | None = None
+        self._conversion: Conversion | None = None
+        self._predecessor: KeyIndex | None = None
+        if isinstance(store, Conversion):
+            self._conversion, self.successor = store, KeyIndex(log, store.new, older)
+            self.successor._predecessor = self
+            store = store.old
         self._log = log
         self._older = older
         self._start: ReadableLog | OlderRecords = older or log
         self._store = store
         self._advancing = Lock()
         self._covered = NOTHING_COVERED
+        self._is_writing = False
+        """If an error or a signal handler leaves this set, the store may be beyond ``_covered``."""
         self._is_stopped = False
         self._forgotten_to = Offset(0)
         """The entries before this offset were removed from the store."""
         self._missed_through = Index(0)
         """The store was closed while the log got, and perhaps compacted, the batches through
         here."""
+        self._reported_offset = 0
+        self._paused_until_s = 0.0
 
     def open(self) -> None:
         """Continue with the store if it belongs to this log, and otherwise clear it. Blocks."""
+        if self.successor is not None:
+            self.successor.open()
+            # It has missed no removal that the old store has not missed too.
+            self.successor._missed_through = Index(0)
         try:
+            self._store.open(self._log.keys)
             covered = self._store.covered()
             is_ours = covered == NOTHING_COVERED or self._has(covered)
         except DamagedIndex as error:
@@ -137,6 +159,8 @@ class KeyIndex:
             self._covered = covered
             if covered != NOTHING_COVERED:
                 self._missed_through = self._log.last_index
+            else:
+                self._adopt_successor()
         else:
             self._discard(f"the log has no such batch {covered.last_index}")
 
@@ -158,18 +182,15 @@ class KeyIndex:
         _log.warning("key_index_discarded", error=cause)
         self._covered = NOTHING_COVERED
         self._missed_through = Index(0)
+        self._reported_offset = 0
         self.discards += 1
         try:
+            self._adopt_successor()
             self._store.clear()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
         finally:
-            self._note_removal()
-
-    def _note_removal(self) -> None:
-        if self._cache is not None:
-            self._cache.clear()
-        self.deletions += 1
+            self.deletions += 1
 
     @property
     def covered_index(self) -> Index:
@@ -202,12 +223,18 @@ class KeyIndex:
             return None
         return Index(max(index, start_index))
 
+    @property
+    def lacks_older(self) -> bool:
+        """Whether the next batches have to be passed to :meth:`add_older`."""
+        return self.first_needed(self.covered_index + 1) is None
+
     def add_older(self, batches: Iterable[Batch]) -> None:
         """Add the batches after ``covered_index``, or after deleted ones. Blocks. Raises as
         :meth:`advance`."""
         with self._advancing:
             try:
-                self._write(list(batches), versions_of, [])
+                if not self._is_stopped:
+                    self._write(list(batches), versions_of, [])
             except DamagedIndex as error:
                 self._discard(str(error))
 
@@ -234,14 +261,18 @@ class KeyIndex:
         raise StorageError("the key index cannot be written")
 
     def _advance(self, through_index: int, parse: Parse) -> None:
+        if self._is_writing:
+            self._covered, self._is_writing = self._store.covered(), False
         first = self.first_needed(self._covered.last_index + 1)
         if first is None or first > through_index:
             return
-        for batches in self._log.stream(first):
+        for batches in self._log.stream(first, _STEP_BYTES):
             due = [batch for batch in batches if batch.header.index <= through_index]
             if self._is_stopped or not due:
                 return
             self._write(due, parse, _holes_in(due))
+            if self._covered.last_index >= through_index:
+                break
         self._forget_deleted()
 
     def _write(self, batches: Sequence[Batch], parse: Parse, holes: list[range]) -> None:
@@ -258,12 +289,27 @@ class KeyIndex:
             )
             if deletes:
                 self.deletions += 1
+            self._is_writing = True
             self._store.write(changes, covered)
-            if self._cache is not None:
-                self._cache.add(changes)
             if deletes:
                 self.deletions += 1
-            self._covered = covered
+            self._covered, self._is_writing = covered, False
+            if batches[-1].header.next_offset - self._reported_offset >= _REPORTED_RECORDS:
+                self._report_progress()
+
+    def _report_progress(self) -> None:
+        start, offset, end = self.start_offset, self._covered_offset, self._log.end_offset
+        if (
+            end - offset >= _REPORTED_RECORDS
+            and offset - self._reported_offset >= (end - start) / 10
+        ):
+            self._reported_offset = offset
+            _log.info(
+                "key_index_converting" if self._predecessor else "key_index_building",
+                directory=self._log.directory,
+                records=max(offset - start, 0),
+                of=end - start,
+            )
 
     def _forget_deleted(self) -> None:
         """Free the space of the records before the start of the log, when there are many. This
@@ -291,10 +337,9 @@ class KeyIndex:
         records, versions = parse(batch)
         for record, known in zip_longest(records, versions):
             key = record.key
-            # Records that were appended before the log had an index have no version.
-            version = self._newest_version(key, newest) + 1 if known is None else known
-            newest[key] = version
             offset = Offset(header.base_offset + record.delta)
+            # Records that were appended before the log had an index have no version.
+            newest[key] = version = self._counted(key, offset, newest) if known is None else known
             changes.add(key, Entry(version, offset, record.is_tombstone))
             if record.record_id:
                 changes.record_ids.append((record.record_id, offset))
@@ -320,13 +365,19 @@ class KeyIndex:
         if first is not None and first.version > changes.first_versions.get(key, 0):
             changes.first_versions[key] = first.version
 
-    def _newest_version(self, key: bytes, newest: dict[bytes, int]) -> int:
-        """The version of the newest record of ``key`` so far, or -1."""
+    def _counted(self, key: bytes, offset: int, newest: dict[bytes, int]) -> int:
+        """The version for the next record of ``key``, which is at ``offset``."""
         known = newest.get(key)
         if known is None:
             entry = self._store.newest(key, self.start_offset)
             known = -1 if entry is None else entry.version
-        return known
+        if self._predecessor is not None:
+            # It may have counted records that are deleted by now, and programs have its versions.
+            with suppress(DamagedIndex):
+                given = self._predecessor.entries(key, known + 1, 1, min_offset=offset)
+                if given and given[0].offset == offset:
+                    return given[0].version
+        return known + 1
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
         """Forget the records that compaction removes. ``changed`` has batches that the index
@@ -349,9 +400,17 @@ class KeyIndex:
                     removals.offsets.append(offset)
                     if record.record_id:
                         removals.record_ids.append((record.record_id, offset))
+        if (successor := self.successor) is not None and changed:
+            # It must see each tombstone before that is removed.
+            last_index = changed[-1][0].header.last_index
+            successor.advance(last_index)
+            if successor.covered_index < last_index and self.successor is not None:
+                raise StorageError("the key index is being converted")
         with self._advancing:
+            if self.successor is not None:
+                self.successor.forget_compacted(changed)
             self._store.forget_compacted(removals)
-            self._note_removal()
+            self.deletions += 1
 
     def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
         """Forget the id of a record that was erased from ``older``. Blocks. Raises as
@@ -373,16 +432,85 @@ class KeyIndex:
         with self._advancing:
             self._store.forget_deleted(before_index, with_holes=with_holes)
 
+    # -- maintenance and conversion --------------------------------------------------------------
+
+    def needs_maintenance(self, now_s: float) -> bool:
+        """Whether :meth:`maintain` has work at this monotonic time. It does not block."""
+        if self._is_stopped or now_s < self._paused_until_s:
+            return False
+        return self.successor is not None or self._store.needs_maintenance(now_s)
+
+    def maintain(self, now_s: float) -> None:
+        """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex."""
+        try:
+            if (successor := self.successor) is None:
+                self._store.maintain(now_s)
+            else:
+                self._convert_some(successor)
+        except QuorumlogError as error:
+            self.pause_maintenance(now_s, error)
+
+    def pause_maintenance(self, now_s: float, error: QuorumlogError) -> None:
+        self._paused_until_s = now_s + _RETRY_S
+        if not self._is_stopped:
+            _log.warning(
+                "key_index_not_maintained", directory=self._log.directory, error=str(error)
+            )
+
+    def _convert_some(self, successor: "KeyIndex") -> None:
+        first = successor.first_needed(successor.covered_index + 1)
+        if first is None:
+            return
+        try:
+            batches = self._log.slice(first, _STEP_BYTES) if first <= self.covered_index else []
+        except IndexOutOfRange:
+            return  # they were deleted in the meantime
+        if batches and batches[-1].header.last_index < self.covered_index:
+            successor.advance(batches[-1].header.last_index)
+            return
+        with self._advancing:
+            successor.advance(self.covered_index)
+            lacked = successor.first_needed(successor.covered_index + 1)
+            if lacked is not None and lacked > self.covered_index:
+                successor._store.flush()
+                self._adopt_successor()
+                _log.info("key_index_converted", directory=self._log.directory)
+
+    def _adopt_successor(self) -> None:
+        """End the conversion, if there is one: use the new store, and remove the old one."""
+        conversion, successor = self._conversion, self.successor
+        if conversion is None or successor is None:
+            return
+        successor.stop()
+        with successor._advancing:
+            if self._covered == NOTHING_COVERED:
+                conversion.new.clear()  # what has spoiled the old store may concern it too
+            elif successor.covered_index > self.covered_index:
+                self._covered = successor._covered  # an object or a gap ends later
+                self.deletions += 1
+            self._store, self._conversion, self.successor = conversion.new, None, None
+        conversion.old.close()
+        with IgnoredOSErrors():  # then the next opening converts it again
+            conversion.finish()
+
+    def _ask(self, query: Callable[[KeyStore], T]) -> T:
+        store = self._store
+        try:
+            return query(store)
+        except StorageError:
+            if store is self._store:
+                raise
+        return query(self._store)  # the conversion has just ended
+
     # -- queries -------------------------------------------------------------------------------
 
     def newest(self, key: bytes) -> Entry | None:
         """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
-        return self._entries.newest(key, self.start_offset)
+        return self._ask(lambda store: store.newest(key, self._start.start_offset))
 
     def is_present(self, key: bytes) -> bool:
         """Whether the newest record of ``key`` has a value."""
-        # Not through the cache, in which a list of all keys would replace those that are in use.
-        newest = self._store.newest(key, self.start_offset)
+        newest = self.newest(key)
         return newest is not None and not newest.is_tombstone
 
     def entries(
@@ -392,18 +520,15 @@ class KeyIndex:
         ``version``, newest first. Without those before ``min_offset``. The oldest one may be a
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self.start_offset)
-        return self._entries.entries(key, start_offset, version, limit, reverse=reverse)
+        return self._ask(lambda it: it.entries(key, start_offset, version, limit, reverse=reverse))
 
     def peek(
         self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
     ) -> Sequence[Entry]:
-        """As :meth:`entries`, from the cache and without a lock. Raises WouldBlock."""
-        if self._cache is not None:
-            start_offset = max(min_offset, self.start_offset)
-            found = self._cache.peek(key, start_offset, version, limit, reverse=reverse)
-            if found is not None:
-                return found
-        raise WouldBlock
+        """As :meth:`entries`, but it raises WouldBlock instead of waiting for the disk."""
+        return cached(
+            lambda: self.entries(key, version, limit, reverse=reverse, min_offset=min_offset)
+        )
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before ``before_version``, except its
@@ -420,8 +545,7 @@ class KeyIndex:
         none, the version of the next record."""
         # Asked first, or a record that another thread adds meanwhile would count as earlier.
         newest = self.newest(key)
-        start_offset = max(offset, self.start_offset)
-        found = self._store.entries(key, start_offset, 0, 1, reverse=False)
+        found = self.entries(key, 0, 1, min_offset=offset)
         if found:
             return found[0].version
         return 0 if newest is None else newest.version + 1
@@ -429,11 +553,11 @@ class KeyIndex:
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> Sequence[bytes]:
         """Up to ``limit`` keys that begin with ``prefix``, after the key ``after``, sorted. All
         records of a key may be deleted."""
-        return self._store.keys(prefix, after, limit)
+        return self._ask(lambda store: store.keys(prefix, after, limit))
 
     def offset_of(self, record_id: bytes) -> Offset | None:
         """The offset of the record with this id."""
-        offset = self._store.offset_of(record_id)
+        offset = self._ask(lambda store: store.offset_of(record_id))
         return None if offset is None or offset < self.start_offset else offset
 
     def find(
@@ -470,9 +594,14 @@ class KeyIndex:
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""
         self._is_stopped = True
+        if (successor := self.successor) is not None:
+            successor.stop()
 
     def close(self) -> None:
         self._store.close()
+        if (conversion := self._conversion) is not None:
+            conversion.new.close()
+            conversion.suspend()
 
 
 def _holes_in(batches: Sequence[Batch]) -> list[range]:

@@ -1,9 +1,7 @@
-"""The store of a key index in a SQLite file.
+"""The store of a key index in a SQLite file, as releases 0.2 to 0.6 have it.
 
-A *key index* finds the records of a key, or the record with an id, without a scan of the log. Nodes
-and embedded logs keep one file for each indexed log. ``KeyIndex`` (``index.py``) reads the log and
-writes the store. The *version* of a record is its number among the records of its key. A
-*tombstone* is a record without a value, which deletes the earlier entries of its key.
+It serves only while the index is converted (``store.Conversion``), and is kept current meanwhile.
+So its format must not change: those releases continue with it after a downgrade.
 
 The file is written in WAL mode, and SQLite syncs it only at its checkpoints. After a power failure
 it contains the transactions up to some point, and the rest comes from the log again.
@@ -31,7 +29,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import chain
 from pathlib import Path
 from threading import Lock
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -49,6 +47,9 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.types import Index, Offset
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 FORMAT: Final = 1
 """An index of another format is rebuilt."""
@@ -105,15 +106,6 @@ batch of the write that added the row."""
 _TRACKS_DELETED: Final = "SELECT 1 FROM sqlite_master WHERE name = 'deleted'"
 
 
-class _UnusedIds(NamedTuple):
-    """A range of record ids that needs no query: the store had no id in ``[begin, end)`` after this
-    number of ``writes``. Without an ``end``, it had none from ``begin`` on."""
-
-    writes: int
-    begin: bytes
-    end: bytes | None
-
-
 class SqliteKeyStore:
     """A :class:`~quorumlog.log.key_index.store.KeyStore` in a SQLite file. That class documents the
     methods.
@@ -139,10 +131,6 @@ class SqliteKeyStore:
         self._connections: list[sqlite3.Connection] = []
         """Empty while the file is closed. The next call opens it again."""
         self._is_closed = False
-        self._writes = 0
-        self._unused_ids = _UnusedIds(0, b"", b"")
-        """The gap between stored ids that ``offset_of`` has found last. Most ids begin with the
-        time, so the next new ids are in the same gap, and need no query."""
         try:
             self._ensure_open()
         except DamagedIndex:
@@ -233,6 +221,18 @@ class SqliteKeyStore:
         except sqlite3.Error as error:
             raise self._translated(error) from error
 
+    def open(self, keys: "KeyRing | None") -> None:
+        """The file is open already, and is not encrypted."""
+
+    def needs_maintenance(self, now_s: float) -> bool:
+        return False
+
+    def maintain(self, now_s: float) -> None:
+        """Each change is complete when it returns."""
+
+    def flush(self) -> None:
+        """Nothing is held back."""
+
     def covered(self) -> Covered:
         rows = self._rows("SELECT last_index, identity FROM covered")
         if not rows:
@@ -279,22 +279,8 @@ class SqliteKeyStore:
         return [key for (key,) in rows if key is not None and key.startswith(prefix)]
 
     def offset_of(self, record_id: bytes) -> Offset | None:
-        writes = self._writes
-        known_writes, begin, end = self._unused_ids
-        if known_writes == writes and begin <= record_id and (end is None or record_id < end):
-            return None
-        # This finds the id, or else the next higher one, up to which all ids are unused.
-        rows = self._rows(
-            "SELECT CAST(id AS BLOB), offset FROM record_ids WHERE id >= ? ORDER BY id LIMIT 1",
-            record_id,
-        )
-        next_id = None
-        if rows:
-            next_id, offset = rows[0]
-            if next_id == record_id:
-                return Offset(offset)
-        self._unused_ids = _UnusedIds(writes, record_id, next_id)
-        return None
+        rows = self._rows("SELECT offset FROM record_ids WHERE id = ?", record_id)
+        return Offset(rows[0][0]) if rows else None
 
     def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         return Found(offsets, None)
@@ -329,17 +315,6 @@ class SqliteKeyStore:
             _for_rows(writer, "INSERT OR REPLACE INTO record_ids {}", changes.record_ids)
             writer.execute("DELETE FROM covered")
             writer.execute("INSERT INTO covered VALUES (?, ?)", covered)
-        # After the commit, because a query during the transaction does not see its ids.
-        self._count_write([record_id for record_id, _ in changes.record_ids])
-
-    def _count_write(self, record_ids: Sequence[bytes]) -> None:
-        """Keep the part of the unused range that is above the ids of this write."""
-        writes, begin, end = self._unused_ids
-        self._writes += 1
-        if writes + 1 == self._writes:
-            below_end = [each for each in record_ids if end is None or each < end]
-            above = max(below_end, default=b"") + b"\0"
-            self._unused_ids = _UnusedIds(self._writes, max(begin, above), end)
 
     def forget_compacted(self, removals: Removals) -> None:
         ends = [

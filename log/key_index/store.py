@@ -12,11 +12,14 @@ because it never saw all records in it.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorumlog.types import Index, Offset
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 
 class Entry(NamedTuple):
@@ -94,17 +97,6 @@ class Changes:
             # All records of the key were deleted, and its versions begin again.
             del self.first_versions[key]
 
-    def extend(self, later: "Changes") -> None:
-        """Add the changes of the batches that follow."""
-        for key, entry in later.entries:
-            self.add(key, entry)
-        self.first_versions.update(later.first_versions)
-        self.record_ids += later.record_ids
-        self.tracks_deleted |= later.tracks_deleted
-        self.holes += later.holes
-        for label, offsets in later.labels.items():
-            self.labels.setdefault(label, []).extend(offsets)
-
 
 @dataclass(slots=True)
 class Removals:
@@ -122,15 +114,19 @@ class DamagedIndex(Exception):
 
 
 class KeyStore(Protocol):
-    """The storage of one key index. Any thread may call it.
+    """The storage of one key index. Any thread may call it, but only one at a time changes it.
 
     ``write`` is atomic: after a crash, the store contains all changes of a call or none, and then
     none of the later calls either. It need not be durable when it returns.
 
     All methods raise DamagedIndex. If the cause is outside of the store, as a full disk is, they
     raise StorageError instead: the store is intact, and the call has changed nothing. Within
-    ``cached_reads.cached``, a query raises WouldBlock unless memory has the answer.
+    ``cached_reads.cached``, a query raises WouldBlock instead of waiting for the disk.
     """
+
+    def open(self, keys: "KeyRing | None") -> None:
+        """The first call. ``keys`` are those with which the log is encrypted."""
+        ...
 
     def covered(self) -> Covered:
         """The last batch whose changes were written, or ``NOTHING_COVERED``."""
@@ -189,6 +185,18 @@ class KeyStore(Protocol):
         holes, and the uncertainty about the time before ``tracks_deleted``, only ``with_holes``."""
         ...
 
+    def needs_maintenance(self, now_s: float) -> bool:
+        """Whether :meth:`maintain` has work at this monotonic time. It does not block."""
+        ...
+
+    def maintain(self, now_s: float) -> None:
+        """Do a short step of the work that no change waits for."""
+        ...
+
+    def flush(self) -> None:
+        """Let all changes so far outlast this process."""
+        ...
+
     def clear(self) -> None:
         """Delete everything, also what is damaged."""
         ...
@@ -196,8 +204,22 @@ class KeyStore(Protocol):
     def close(self) -> None: ...
 
 
+class Conversion(NamedTuple):
+    """The store of an earlier release, which serves until the ``new`` one is built from the log.
+
+    Attributes:
+        finish: removes the closed ``old`` store. Raises OSError.
+        suspend: lets the next opening continue with ``new``, after both are closed.
+    """
+
+    old: KeyStore
+    new: KeyStore
+    finish: Callable[[], None]
+    suspend: Callable[[], None]
+
+
 class MemoryKeyStore:
-    """A store for logs in memory, and for simulations."""
+    """A store for logs in memory. It is also the model against which the runs are tested."""
 
     def __init__(self) -> None:
         self.clear()
@@ -219,6 +241,18 @@ class MemoryKeyStore:
         """The offsets of deleted entries, each with the last batch of the write that deleted it."""
         self._holes: dict[range, Index] = {}
         """The holes, each with the last batch of the write that added it."""
+
+    def open(self, keys: "KeyRing | None") -> None:
+        """There is nothing to load."""
+
+    def needs_maintenance(self, now_s: float) -> bool:
+        return False
+
+    def maintain(self, now_s: float) -> None:
+        """Each change is complete when it returns."""
+
+    def flush(self) -> None:
+        """Nothing is held back."""
 
     def covered(self) -> Covered:
         return self._covered

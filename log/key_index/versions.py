@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
+from fastcrc.crc64 import xz as crc64
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.log._pb.record_pb2 import RecordBatch
@@ -24,7 +25,6 @@ from quorumlog.types import Buffer
 
 _LABEL_TAGS: Final = {"type": b"t", "correlation-id": b"c", "subject": b"s"}
 """The headers of events by which the index finds records. The tags are stored."""
-_MAX_LABEL_BYTES: Final = 128
 
 
 class KeyedRecord(NamedTuple):
@@ -47,11 +47,7 @@ def label_of(header: str, value: bytes | None) -> bytes | None:
     tag = _LABEL_TAGS.get(header)
     if tag is None or header == "subject":  # readers only ask whether there is a subject
         return tag
-    if value is None:
-        return None
-    if len(value) > _MAX_LABEL_BYTES:
-        value = value[:_MAX_LABEL_BYTES] + crc32c(value).to_bytes(4)
-    return tag + value
+    return None if value is None else tag + crc64(value).to_bytes(8)
 
 
 def keyed_records(body: RecordBatch) -> list[KeyedRecord]:

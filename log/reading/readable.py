@@ -17,6 +17,7 @@ from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanned
+    from quorumlog.log.segments.key_ring import KeyRing
 
 
 class ReadableLog(LogView):
@@ -30,6 +31,14 @@ class ReadableLog(LogView):
         as plain attributes, which are faster than the properties."""
 
     # These properties read no disk.
+
+    @property
+    def directory(self) -> str:
+        return self._state.directory
+
+    @property
+    def keys(self) -> "KeyRing | None":
+        return self._files.keys
 
     @property
     def start_index(self) -> Index:

@@ -17,8 +17,11 @@ LIST_NAME: Final = "segments.list"
 LOCK_NAME: Final = "lock"
 """The owner of the log, see :mod:`quorumlog.log.ownership`."""
 
-KEY_INDEX_NAME: Final = "keys.sqlite"
-"""The key index of an embedded log, see :mod:`quorumlog.log.key_index.sqlite_store`."""
+KEY_INDEX_STEM: Final = "keys"
+KEY_RUNS_SUFFIX: Final = ".runs"
+SQLITE_SUFFIX: Final = ".sqlite"
+KEY_INDEX_NAMES: Final = (KEY_INDEX_STEM + KEY_RUNS_SUFFIX, KEY_INDEX_STEM + SQLITE_SUFFIX)
+"""The key index of an embedded log, see :mod:`quorumlog.log.key_index.files`."""
 
 AGGREGATES_NAME: Final = "aggregates"
 """The snapshots of an embedded event store, see :mod:`quorumlog.eventstore.aggregates.files`."""

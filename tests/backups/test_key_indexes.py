@@ -1,8 +1,6 @@
 """A restored directory has its key indexes, and one without them says that it builds them."""
 
 import shutil
-import sqlite3
-from contextlib import closing
 from datetime import date
 from threading import Event
 
@@ -18,10 +16,11 @@ from quorumlog.errors import DiskFull
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import appends
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.partition import key_index as partition_index
 from quorumlog.protocol.advice import INDEX_IS_BUILT
+from support.key_indexes import entries_in
 from support.waiting import wait_for
 
 EVENTS = 30
@@ -34,12 +33,6 @@ def connect(path, mode="rwc", **options):
 def fill(store):
     for _ in range(EVENTS // 10):
         store.append_batch([(f"order-{number}", NewEvent({}, "paid")) for number in range(10)])
-
-
-def entries_in(path):
-    assert path.exists()
-    with closing(sqlite3.connect(path)) as index:
-        return index.execute("SELECT count(*) FROM entries").fetchone()[0]
 
 
 @pytest.fixture
@@ -76,14 +69,14 @@ def by_import(data, copy):
 def test_a_copy_is_read_by_key_without_indexing_its_records(data, make_copy, monkeypatch):
     copy = data.with_name("copy")
     make_copy(data, copy)
-    assert entries_in(copy / "key-indexes/1.sqlite") == EVENTS
-    written, write = [], SqliteKeyStore.write
+    assert entries_in(copy / "key-indexes/1.runs") == EVENTS
+    written, write = [], RunKeyStore.write
 
     def counted(self, changes, covered):
         written.extend(changes.entries)
         write(self, changes, covered)
 
-    monkeypatch.setattr(SqliteKeyStore, "write", counted)
+    monkeypatch.setattr(RunKeyStore, "write", counted)
     for mode in ("ro", "rw"):
         with connect(copy, mode) as client:
             assert len(list(client.list_keys("shop"))) == 10  # this waits for the index
@@ -101,7 +94,7 @@ def test_the_index_of_a_copy_begins_where_its_log_does(data, make_copy):
         client.delete_before("shop", 0, 10, force=True)
     copy = data.with_name("copy")
     make_copy(data, copy)
-    assert entries_in(copy / "key-indexes/1.sqlite") >= EVENTS - 10
+    assert entries_in(copy / "key-indexes/1.runs") >= EVENTS - 10
     with connect(copy) as client:
         assert [each.version for each in client.read_key("shop", b"order-7")] == [1, 2]
 
@@ -146,7 +139,7 @@ def test_a_copy_succeeds_without_space_for_its_index(data, monkeypatch):
 
     copy = data.with_name("copy")
     with monkeypatch.context() as patch:
-        patch.setattr(SqliteKeyStore, "write", refuse)
+        patch.setattr(RunKeyStore, "write", refuse)
         by_node_backup(data, copy)
     assert not list((copy / "key-indexes").iterdir())
     with connect(copy) as client:
@@ -158,7 +151,7 @@ def test_a_restored_embedded_log_has_its_index(tmp_path):
         fill(store)
     quorumlog.backup(tmp_path / "log", tmp_path / "backup")
     quorumlog.restore(tmp_path / "backup", tmp_path / "copy")
-    assert entries_in(tmp_path / "copy/keys.sqlite") == EVENTS
+    assert entries_in(tmp_path / "copy/keys.runs") == EVENTS
     with quorumlog.open_event_store(tmp_path / "copy") as store:
         assert len(store.load("order-7")) == 3
 

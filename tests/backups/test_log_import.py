@@ -30,6 +30,7 @@ from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from support.key_indexes import contents_of, entries_in
 from support.waiting import until
 
 COMPACTION = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0, keeps_history=True)
@@ -70,14 +71,14 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
     async with quorumlog.open_event_store_async(data) as store:
         expected = await contents(store)
     assert len(expected[1]) < 80
-    files = {path: path.read_bytes() for path in data.iterdir()}
+    files = contents_of(data)
     (topic,) = quorumlog.import_logs({"accounts": data}, tmp_path / "0").topics
     assert (topic.start_offset, topic.end_offset, topic.key_index) == (0, 124, True)
-    assert files == {path: path.read_bytes() for path in data.iterdir()}
+    assert files == contents_of(data)
     for segment in data.glob("*.log"):
         copy = (tmp_path / "0/groups/1" / segment.name).read_bytes()
-        assert copy[DATA_START:] == files[segment][DATA_START:]
-    assert (tmp_path / "0/key-indexes/1.sqlite").read_bytes() == files[data / "keys.sqlite"]
+        assert copy[DATA_START:] == segment.read_bytes()[DATA_START:]
+    assert entries_in(tmp_path / "0/key-indexes/1.runs") == entries_in(data / "keys.runs") > 0
 
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(Node(config_in(tmp_path / "0")))]

@@ -16,8 +16,8 @@ from quorumlog.errors import (
     StaleFencingToken,
     WrongExpectedOffset,
 )
-from quorumlog.log.key_index import entry_cache
-from quorumlog.log.key_index.store import DamagedIndex, MemoryKeyStore
+from quorumlog.log.key_index.runs.store import RunKeyStore
+from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import RECORD_ID
 from sim.process import Process
 from support.moving_cluster import RECORDS, TOPIC, MovingCluster
@@ -171,12 +171,11 @@ def test_a_read_rebuilds_a_damaged_index(monkeypatch: pytest.MonkeyPatch) -> Non
     async def test(cluster: MovingCluster, client: AsyncClient) -> None:
         assert await client.newest(TOPIC, b"first") is not None
         await asyncio.sleep(2)  # until the index has the record
-        monkeypatch.setattr(MemoryKeyStore, "entries", damaged)
+        monkeypatch.setattr(RunKeyStore, "entries", damaged)
         await client.append_keyed(TOPIC, [(b"other", b"other")])
         assert [each.value async for each in client.read_key(TOPIC, b"first")] == [b"first"]
-        assert MemoryKeyStore.entries is not damaged
+        assert RunKeyStore.entries is not damaged
 
-    monkeypatch.setattr(entry_cache, "MAX_BYTES", 0)  # so that the read reaches the store
     run(test)
 
 

@@ -34,6 +34,8 @@ from quorumlog.log.format.records import (
     parse_records,
     time_of,
 )
+from quorumlog.log.key_index.runs.store import RunKeyStore
+from quorumlog.log.key_index.store import Changes, Covered, DamagedIndex, Entry
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.log import Log
 from quorumlog.log.segments.cipher import SegmentCipher
@@ -50,6 +52,7 @@ _RECORD_COUNT: Final = 9
 _MARK_SLOT_BYTES: Final = 16 + 11 * 8
 _KEY: Final = b"k" * 32
 _SMALL: Final = LogConfig(segment_bytes=2048, index_interval_bytes=256, tail_cache_bytes=0)
+_ENTRIES: Final = [Entry(number, Offset(number), False) for number in range(200)]
 _FIRST: Final = f"data/{1:020d}.log"
 
 
@@ -242,7 +245,29 @@ def _check_truncation(data: bytes) -> None:
     expect(found is None or bytes(found.draft().body) == data, "a truncation comes back")
 
 
+def _run_store(disk: SimDisk) -> RunKeyStore:
+    disk.make_directory("data")
+    return RunKeyStore(disk, "data", "data")
+
+
+def _runs() -> list[bytes]:
+    disk = SimDisk(Random(1))
+    store = _run_store(disk)
+    store.write(Changes([(b"a", each) for each in _ENTRIES]), Covered(Index(1), b"id"))
+    store.close()
+    return [disk.content("data/0-1.run")]
+
+
+def _check_run(data: bytes) -> None:
+    disk = SimDisk(Random(1))
+    store = _run_store(disk)
+    disk.open("data/0-1.run", create=True).write_at(0, [data])
+    store.open(None)
+    expect(store.entries(b"a", 0, 0, 1000, reverse=False) == _ENTRIES, "a run has all its entries")
+
+
 LOG_TARGETS: Final = (
+    Target("key-runs", _check_run, (DamagedIndex,), _runs),
     Target("truncations", _check_truncation, (), _truncations),
     Target("stored-bodies", _check_stored_body, (InvalidBatch,), _stored_bodies),
     Target("zstd-frames", _check_frame, (InvalidBatch,), _frames),

@@ -29,5 +29,4 @@ def test_a_node_has_loaded_what_its_core_imports_at_a_first_use():
     loaded = dict(line.split(" ", 1) for line in output.splitlines())
     core = [path for name, path in loaded.items() if name.startswith(CORE)]
     late = {module for path in core for module in imports_in_functions(path)}
-    late.remove("quorumlog.log.key_index.sqlite_store")  # a Python can be built without sqlite3
     assert not late - loaded.keys(), "add them to node/all_parts.py"

@@ -54,6 +54,10 @@ class Cold(Brokers):
         await self.disk_answers.wait()
         return read() if result is None else result.result()
 
+    def cache_index(self):
+        index = self.nodes["a"].controller.key_indexes[self.group("t")]
+        index._index._store.is_cached = True
+
     def evict_records(self):
         def from_disk(read, offsets):
             if not may_block():
@@ -76,6 +80,7 @@ class Cold(Brokers):
         await self.versions()
         await asyncio.sleep(11)  # until its page is dropped
         self.disk_answers.clear()
+        self.cache_index()
         self.evict_records()
         self.held_reads, self.early_reads = 0, 1
         return await self.held(self.versions())
@@ -123,6 +128,7 @@ async def test_the_scattered_reads_of_a_stream_overlap_and_delay_no_append():
 @simulated
 async def test_a_stream_in_use_needs_no_thread():
     async with cold_stream() as cluster:
+        cluster.cache_index()
         cluster.disk_answers.set()
         await cluster.versions()
         cluster.held_reads = 0

@@ -1,78 +1,53 @@
-"""The stores of the key indexes of a simulated node, which lose data when the power is cut."""
+"""The key indexes of a simulated node: real runs, on a simulated disk of their own."""
 
 import random
-from collections.abc import Mapping, Sequence
 
-from quorumlog.log.key_index.store import Changes, Covered, MemoryKeyStore
+from quorumlog.control.key_indexes import FileKeyStores
+from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
-from quorumlog.types import RaftGroupId
+from sim.disk import SimDisk
+
+_ROOT = "data"
 
 
-def _check_may_block() -> None:
-    if not may_block():
-        raise WouldBlock
+class _Store(RunKeyStore):
+    """Flushes often, so that a short simulation reads files."""
 
+    def __init__(self, disk, path, is_cached):
+        super().__init__(disk, _ROOT, path)
+        self._rng = disk.rng
+        self.is_cached = is_cached
+        self._read = self._read_if_allowed
 
-class _Store(MemoryKeyStore):
-    """A store that remembers its transactions, because a power cut loses the last ones. As
-    with SQLite, each query needs a thread."""
+    def _read_if_allowed(self, query):
+        if not (self.is_cached or may_block()):
+            raise WouldBlock
+        return self._layers.read(query)
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._transactions: list[tuple[Changes, Covered]] = []
-
-    def newest(self, *arguments):
-        _check_may_block()
-        return super().newest(*arguments)
-
-    def entries(self, *arguments, **options):
-        _check_may_block()
-        return super().entries(*arguments, **options)
-
-    def keys(self, *arguments):
-        _check_may_block()
-        return super().keys(*arguments)
-
-    def offset_of(self, *arguments):
-        _check_may_block()
-        return super().offset_of(*arguments)
-
-    def write(self, changes: Changes, covered: Covered) -> None:
-        self._transactions.append((changes, covered))
+    def write(self, changes, covered):
         super().write(changes, covered)
-
-    def clear(self) -> None:
-        self._transactions = []
-        super().clear()
-
-    def lose_last(self, count: int) -> None:
-        kept = self._transactions[: max(len(self._transactions) - count, 0)]
-        self.clear()
-        for changes, covered in kept:
-            self.write(changes, covered)
+        if self._rng.random() < 0.5:
+            self.flush()
 
 
-class SimKeyStores:
+class SimKeyStores(FileKeyStores):
+    cached_share = 0.0
+    """The share of the stores whose queries need no thread."""
+
     def __init__(self, rng: random.Random) -> None:
+        super().__init__(SimDisk(rng), _ROOT)
+        self._disk.make_directory(_ROOT)
         self._rng = rng
-        self._stores: dict[RaftGroupId, _Store] = {}
 
-    def open(self, group: RaftGroupId) -> _Store:
-        return self._stores.setdefault(group, _Store())
+    def open(self, group):
+        return _Store(self._disk, self.files_of(group).runs, self._rng.random() < self.cached_share)
 
-    def sizes(self) -> Mapping[RaftGroupId, int]:
+    def sizes(self):
         return {}
 
-    def stored(self) -> Sequence[RaftGroupId]:
-        return list(self._stores)
-
-    def remove(self, group: RaftGroupId) -> None:
-        self._stores.pop(group, None)
-
     def crash(self) -> None:
-        """Cut the power: each store loses some of its last transactions, or everything."""
-        for group, store in list(self._stores.items()):
+        """Cut the power. Some indexes are lost too."""
+        self._disk.crash()
+        for group in self.stored():
             if self._rng.random() < 0.2:
-                del self._stores[group]
-            else:
-                store.lose_last(self._rng.randrange(4))
+                self.remove(group)

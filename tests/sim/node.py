@@ -182,6 +182,7 @@ class SimNode:
             world.loop, rng, world.settings.max_drift, world.settings.max_skew_ms
         )
         self._key_stores = SimKeyStores(random.Random(f"{node_id}/key stores"))
+        self._key_stores.cached_share = 0.5
         # The seed has chosen the wall clock, so this takes no number from its other generators.
         self._read_rng = random.Random(f"{node_id}/reads/{self.clock.wall_ms()}")
         self.incarnation = 0

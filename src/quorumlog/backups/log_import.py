@@ -15,7 +15,6 @@ number times ``TOKENS_PER_TABLE``. The number becomes that of the table's Raft g
 continue. The tables of further directories get greater numbers.
 """
 
-import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -26,7 +25,7 @@ from quorumlog import lazy
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
@@ -39,10 +38,11 @@ from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.log.key_index.building import has_versions
+from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.mark import MarkPages
-from quorumlog.log.segments.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
+from quorumlog.log.segments.paths import KEY_INDEX_STEM, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.snapshot import Contents
@@ -250,11 +250,11 @@ class _Import:
             check_keys(disk, source, self._keys)
             if self._keys is not None:
                 self._keys.adopt(disk, path)
-            has_index_file = disk.exists(f"{source}/{KEY_INDEX_NAME}")
+            index = IndexFiles(disk, source, KEY_INDEX_STEM)
             with closing(self._open(path)) as log:
                 is_foreign = any(_is_of_a_cluster(log, it) for it in log.headers(log.start_index))
                 # Backups of a log do not contain its index.
-                has_index = has_index_file or has_versions(log)
+                has_index = index.exists() or has_versions(log)
                 compaction = _compaction_of(log) if is_table else NOT_COMPACTED
             if copied.start_offset:
                 uploads = find_uploads(disk, path, self._keys)
@@ -263,13 +263,9 @@ class _Import:
                 left_out = uploads.listed(f"{name}/0")
                 warn_of(left_out)
                 self._left_out += left_out
-            # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
-            is_index_whole = has_index_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
-            if is_index_whole and not is_foreign and _is_closed(disk, source):
+            if not is_foreign and _is_closed(disk, source):
                 # Building it takes minutes. That still happens if the copy is damaged.
-                index = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
-                index.parent.mkdir(exist_ok=True)
-                shutil.copyfile(f"{source}/{KEY_INDEX_NAME}", index)
+                index.copy_to(FileKeyStores(disk, self._data_dir).files_of(group))
         if is_foreign:
             disk.rename(path, scratch)
             disk.make_directory(path)

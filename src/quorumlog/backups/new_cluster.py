@@ -9,14 +9,13 @@ The node then starts like any other: it registers its name and address, and more
 The feature level is the newest one, unless the caller sets ``level``.
 """
 
-import os
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from hashlib import sha256
 
 from quorumlog.backups.uploads import find_uploads
-from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.key_index.building import build_key_index
@@ -166,10 +165,6 @@ class NewCluster:
 
     def build_key_indexes(self) -> None:
         """Build the key indexes of this node's partitions, so that it serves them at its start."""
-        if self._config.keys is not None:
-            return  # an index is not encrypted, and the directory may be kept as a backup
-        if not os.path.isdir(self._data_dir):
-            return  # the disk is simulated, and SQLite needs real files
         for topic in self._topics:
             for partition in topic.partitions:
                 if topic.config.key_index and self._disk.exists(self.path_of(partition.group)):
@@ -179,12 +174,10 @@ class NewCluster:
         disk, directory = self._disk, self.path_of(group)
         with closing(Log.open(disk, directory, self._config, self._clock, is_complete=True)) as log:
             if log.start_index > 1:
-                uploads = find_uploads(disk, directory, None)
+                uploads = find_uploads(disk, directory, log.keys)
                 if uploads.left_out(directory, log.start_offset, had_bucket=True):
                     return  # the index covers the records in the bucket too, which the node reads
-            path = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
-            disk.make_directory(str(path.parent))
-            build_key_index(log, str(path))
+            build_key_index(log, FileKeyStores(disk, self._data_dir).files_of(group))
 
     def _copy_of_directory(
         self, contents: metadata_snapshot.Contents, original: NodeInfo

@@ -1,25 +1,24 @@
 """Keeps the key indexes of the partitions on this node, as the settings of their topics say.
 
 A *key index* leads from a key to its records in one partition. It is not replicated: each replica
-builds its own from its log, and keeps it in a *store*, which is an SQLite file named after the
+builds its own from its log, and keeps it in a *store*, which is a directory named after the
 partition's Raft group. The reconciler runs on every node, for leaders and followers alike.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Final, Protocol
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.key_index.files import IndexFiles
+from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_pages import KeyPages
 from quorumlog.partition.position_files import PositionFiles
-from quorumlog.ports import Executor
+from quorumlog.ports import Disk, Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
@@ -40,7 +39,7 @@ _OPEN_RETRY_S: Final = 0.1
 class KeyStores(Protocol):
     """The stores of the key indexes of one node. All calls block."""
 
-    def open(self, group: RaftGroupId) -> KeyStore:
+    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
         """Raises DamagedIndex or StorageError: it cannot be opened or created."""
         ...
 
@@ -57,43 +56,30 @@ class KeyStores(Protocol):
         ...
 
 
-class SqliteKeyStores:
-    """The real :class:`KeyStores`: one SQLite file for each Raft group, in one directory.
+class FileKeyStores:
+    """The real :class:`KeyStores`, in the data directory ``root``."""
 
-    Args:
-        prepare: called with the path of a file before SQLite opens it.
-    """
+    def __init__(self, disk: Disk, root: str) -> None:
+        self._disk = disk
+        self._root = root
 
-    def __init__(self, directory: str, prepare: Callable[[str], None] = lambda _: None) -> None:
-        self._directory = Path(directory)
-        self._prepare = prepare
+    def files_of(self, group: RaftGroupId) -> IndexFiles:
+        return IndexFiles(self._disk, self._root, f"{KEY_INDEXES}/{group}")
 
-    def path_of(self, group: RaftGroupId) -> Path:
-        return self._directory / f"{group}.sqlite"
-
-    def open(self, group: RaftGroupId) -> KeyStore:
-        # Imported here, because most nodes do not need SQLite.
-        from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
-
-        self._directory.mkdir(exist_ok=True)
-        path = str(self.path_of(group))
-        return SqliteKeyStore(path, before_use_of_path=lambda: self._prepare(path))
+    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
+        return self.files_of(group).open()
 
     def stored(self) -> Sequence[RaftGroupId]:
-        names = (path.stem for path in self._directory.glob("*.sqlite"))
-        return sorted(RaftGroupId(int(name)) for name in names if name.isdecimal())
+        directory = f"{self._root}/{KEY_INDEXES}"
+        names = self._disk.list_directory(directory) if self._disk.exists(directory) else []
+        stems = {name.partition(".")[0] for name in names}
+        return sorted(RaftGroupId(int(stem)) for stem in stems if stem.isdecimal())
 
     def sizes(self) -> Mapping[RaftGroupId, int]:
-        sizes: dict[RaftGroupId, int] = {}
-        for group in self.stored():
-            # It may have been removed just now.
-            with suppress(FileNotFoundError):
-                sizes[group] = self.path_of(group).stat().st_size
-        return sizes
+        return {group: self.files_of(group).size_bytes() for group in self.stored()}
 
     def remove(self, group: RaftGroupId) -> None:
-        for path in self._directory.glob(f"{group}.sqlite*"):
-            path.unlink(missing_ok=True)
+        self.files_of(group).remove()
 
 
 class KeyIndexReconciler:
@@ -166,6 +152,7 @@ class KeyIndexReconciler:
             await self._remove_unused(assigned)
         for index in self.indexes.values():
             index.advance()
+            index.maintain()
         if not self._host.is_read_only:  # its writes would stay in memory
             self._positions.follow(index.replica.log for index in self.indexes.values())
         if not assigned:

@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain, starmap
 from threading import Lock, get_ident, main_thread
+from time import monotonic
 from typing import Final, TypeVar
 
 from quorumlog.embedded.background import Syncer
@@ -41,12 +42,11 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId, PreparedBatch
-from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_versions, read_entries
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.log.key_index.store import DamagedIndex, Found, KeyStore
+from quorumlog.log.key_index.store import Conversion, DamagedIndex, Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.complete_reads import complete_read
@@ -66,6 +66,9 @@ _log = get_logger(__name__)
 
 _ADVANCE_S: Final = 0.2
 """The delay between an append and its entry in the store."""
+
+_MAINTENANCE_S: Final = 0.6
+"""After this much of a long merge or a conversion, the thread pauses, and advances the index."""
 
 _MAX_HELD_RECORDS: Final = 20_000
 """If more records wait in memory for the index, the next append advances it. The thread of the
@@ -130,13 +133,16 @@ class KeyedLog:
     """
 
     def __init__(
-        self, log: Log, commits: GroupCommit, store: KeyStore, compression_level: int | None
+        self,
+        log: Log,
+        commits: GroupCommit,
+        store: KeyStore | Conversion,
+        compression_level: int | None,
     ) -> None:
         self._log = log
         self._commits = commits
         self._is_closed = False
-        self._store = BufferedKeyStore(store)
-        self._index = KeyIndex(log, self._store)
+        self._index = KeyIndex(log, store)
         self._index.open()
         self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
         commits.keyed = self._appends
@@ -418,9 +424,12 @@ class KeyedLog:
         """Bring the index to the end of the log, and return ``query()``. A damaged index is built
         again."""
         for _ in range(_ATTEMPTS):
+            discards = self._index.discards
             self._advance()
             try:
-                return query()
+                result = query()
+                if discards == self._index.discards:  # or another thread has found damage
+                    return result
             except DamagedIndex as error:
                 self._index.discard(error)
             except StorageError:
@@ -441,11 +450,15 @@ class KeyedLog:
             raise Closed("the log is closed")
 
     def _advance_quietly(self) -> None:
-        """The work of the thread: add the new batches to the index, and write it to its store."""
+        """The work of the thread: add the new batches to the index, and maintain its store."""
         try:
             self._advance()
-            self._store.flush()
-            self._store.fill_filter()
+            deadline_s = monotonic() + _MAINTENANCE_S
+            while self._index.needs_maintenance(now_s := monotonic()):
+                if now_s > deadline_s:
+                    self._thread.written()
+                    break
+                self._index.maintain(now_s)
         except DamagedIndex as error:
             self._index.discard(error)
             self._thread.written()

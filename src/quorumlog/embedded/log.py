@@ -120,7 +120,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         clock: Clock,
         options: Options | None = None,
         process_id: Callable[[], int] = lambda: 0,
-        open_key_store: "Callable[[], lazy.KeyStore] | None" = None,
+        open_key_store: "Callable[[], lazy.KeyStore | lazy.Conversion] | None" = None,
         *,
         coder: "lazy.Coder | None" = None,
     ) -> None:
@@ -179,7 +179,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         config: LogConfig,
         clock: Clock,
         options: Options,
-        open_key_store: "Callable[[], lazy.KeyStore] | None",
+        open_key_store: "Callable[[], lazy.KeyStore | lazy.Conversion] | None",
     ) -> None:
         """Create what works on the open log: the group commit, the key index and maintenance."""
         self._commits = GroupCommit(self._log, clock, self._written)

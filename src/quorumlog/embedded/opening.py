@@ -12,7 +12,8 @@ from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
 from quorumlog.errors import StorageError
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.compression import DEFAULT_LEVEL
-from quorumlog.log.segments.paths import KEY_INDEX_NAME
+from quorumlog.log.segments.disk_errors import is_interruption
+from quorumlog.log.segments.paths import KEY_INDEX_STEM
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import (
     PathArgument,
@@ -24,7 +25,7 @@ from quorumlog.runtime.system import (
 from quorumlog.types import V
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.store import KeyStore
+    from quorumlog.log.key_index.store import Conversion, KeyStore
 
 
 class Settings(TypedDict, total=False):
@@ -83,7 +84,7 @@ def open(
         keys: encryption keys, or the path of their file. Needs ``quorumlog[encryption]``.
         key_index: keep an index of the keys: see :meth:`EmbeddedLog.append_keyed`,
             :meth:`EmbeddedLog.read_key`, :meth:`EmbeddedLog.newest` and
-            :meth:`EmbeddedLog.list_keys`. It is a file in the directory, and is created again if it
+            :meth:`EmbeddedLog.list_keys`. It is stored in the directory, and is created again if it
             is missing or damaged.
         retention_ms, retention_bytes, retention_records: the limits of ``retention``, with the
             names and units of a topic. None or -1: no limit.
@@ -116,7 +117,7 @@ def open(
         from quorumlog.runtime.memory_disk import MemoryDisk
 
         disk, directory = MemoryDisk(), IN_MEMORY
-        open_key_store: Callable[[], KeyStore] = MemoryKeyStore
+        open_key_store: Callable[[], KeyStore | Conversion] = MemoryKeyStore
     else:
         refuse_address("path", path)
         directory = real_path("path", path)
@@ -126,7 +127,7 @@ def open(
             warn_of_clear_text(
                 directory, "open it with `keys=`, use an encrypted `file:` directory"
             )
-        open_key_store = partial(_open_key_store, f"{directory}/{KEY_INDEX_NAME}")
+        open_key_store = partial(_open_key_store, disk, directory)
     return EmbeddedLog(
         disk,
         directory,
@@ -139,12 +140,14 @@ def open(
     )
 
 
-def _open_key_store(path: str) -> "KeyStore":
-    # Imported here, because most programs do not need SQLite.
-    from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+def _open_key_store(disk: Disk, directory: str) -> "KeyStore | Conversion":
+    # Imported here, because most logs have no key index.
+    from quorumlog.log.key_index.files import IndexFiles
     from quorumlog.log.key_index.store import DamagedIndex
 
     try:
-        return SqliteKeyStore(path)
-    except DamagedIndex as error:
+        return IndexFiles(disk, directory, KEY_INDEX_STEM).open()
+    except (DamagedIndex, OSError) as error:
+        if isinstance(error, OSError) and is_interruption(error):
+            raise
         raise StorageError(f"the key index cannot be created: {error}") from error

@@ -38,7 +38,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.api.serving.methods import Method
-from quorumlog.control.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores, KeyStores
 from quorumlog.errors import LogLocked, Unavailable
 from quorumlog.local.files.file_systems import without_sockets
 from quorumlog.local.files.own_files import InheritingDisk
@@ -134,7 +134,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
         os._exit(0)
 
     disk = _CheckedDisk(path, check_directory)
-    key_stores = SqliteKeyStores(f"{path}/{KEY_INDEXES}", disk.prepare_database)
+    key_stores = FileKeyStores(disk, path)
     node = LocalNode(config, _new_resources(disk, key_stores), owns_loop=True)
     clients = _Clients(node, check_directory, terms=partial(_terms_of, config, files))
     sys.meta_path.insert(0, _ImportGuard(clients, files))

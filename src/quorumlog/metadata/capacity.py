@@ -32,7 +32,7 @@ DESCRIPTORS_PER_PARTITION: Final = 2
 """
 
 DESCRIPTORS_PER_KEY_INDEX: Final = 5
-"""The database and its WAL for each of two connections, and their shared memory."""
+"""Three runs, the one that is being written, and the position file of a segment."""
 
 REMEDY: Final = (
     "raise the limit of open files (`ulimit -n`, LimitNOFILE in a systemd unit) and restart "

@@ -50,6 +50,7 @@ import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
 import quorumlog.log.format.kafka.columns
 import quorumlog.log.format.kafka.translation
+import quorumlog.log.key_index.runs.store
 import quorumlog.node.scrubbing
 import quorumlog.partition.record_counts
 import quorumlog.partition.scans

@@ -47,7 +47,7 @@ from quorumlog.access.gate import Gate
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.grpc_relay import GrpcRelay
-from quorumlog.control.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores, KeyStores
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import (
@@ -245,7 +245,7 @@ class Node(KeepsFormerNames):
         self._data = await self._hold_directory(stack, disk, threads)
         self.node_id = self._data.identity.node_id
         self.name = config.name or f"node-{self.node_id[:8]}"
-        self._directory = parent_of(self._data.groups)
+        self._disk, self._directory = disk, parent_of(self._data.groups)
         self._is_new = not self._data.identity.cluster_id
 
         # The ports are bound before gossip starts, because the tags have their addresses.
@@ -927,4 +927,4 @@ class Node(KeepsFormerNames):
         return PinnedDisk()
 
     def _new_key_stores(self) -> KeyStores:
-        return SqliteKeyStores(f"{self._directory}/{KEY_INDEXES}")
+        return FileKeyStores(self._disk, self._directory)

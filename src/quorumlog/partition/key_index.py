@@ -33,11 +33,10 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
-from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.log.key_index.store import DamagedIndex, Entry, Found, KeyStore
+from quorumlog.log.key_index.store import Conversion, DamagedIndex, Entry, Found, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
@@ -51,7 +50,7 @@ from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
 _log = get_logger(__name__)
@@ -85,13 +84,14 @@ _RETRY_S: Final = 0.05
 class PartitionKeyIndex:
     """The key index of one replica, for callers in the event loop.
 
-    Blocking work runs on ``executor``. :meth:`advance` has to be called from time to time.
+    Blocking work runs on ``executor``. :meth:`advance` and :meth:`maintain` have to be called from
+    time to time.
     """
 
     def __init__(
         self,
         replica: Replica,
-        store: KeyStore,
+        store: KeyStore | Conversion,
         executor: Executor,
         reader: BucketReader,
         pages: KeyPages,
@@ -99,8 +99,7 @@ class PartitionKeyIndex:
         self.replica = replica
         self._executor = executor
         self._uploaded = UploadedRecords(replica, reader)
-        buffered = BufferedKeyStore(store, writes_through=True)
-        self._index = KeyIndex(replica.log, buffered, self._uploaded, caches=True)
+        self._index = KeyIndex(replica.log, store, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._pages = pages
         self._owner_of_pages = object()
@@ -112,6 +111,7 @@ class PartitionKeyIndex:
         self._damage: DamagedIndex | None = None
         """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
         self._advancing: asyncio.Task[None] | None = None
+        self._maintaining: asyncio.Task[None] | None = None
         self._build_index = 0
         """The last batch of the latest build. 0: there was none."""
         self._build_deadline_s = 0.0
@@ -138,8 +138,9 @@ class PartitionKeyIndex:
     async def close(self) -> None:
         self._is_closing = True
         self._index.stop()
-        if self._advancing is not None:
-            await asyncio.wait([self._advancing])
+        for task in (self._advancing, self._maintaining):
+            if task is not None:
+                await asyncio.wait([task])
         await self.lookups.close()
         await self._executor.run(self._index.close)
 
@@ -197,21 +198,48 @@ class PartitionKeyIndex:
         finally:
             self._advancing = None
 
+    def maintain(self) -> None:
+        """Flush, merge or convert the store in the background, as far as that is due."""
+        if self._maintaining is None and self._needs_maintenance():
+            self._maintaining = asyncio.ensure_future(self._maintain())
+
+    def _needs_maintenance(self) -> bool:
+        is_usable = self._damage is None and self._uploaded.is_known
+        return is_usable and self._index.needs_maintenance(asyncio.get_running_loop().time())
+
+    async def _maintain(self) -> None:
+        index, now_s = self._index, asyncio.get_running_loop().time
+        try:
+            while self._needs_maintenance():
+                if index.successor is not None and index.successor.lacks_older:
+                    await self._add_some_uploaded(index.successor)
+                else:
+                    await self._executor.run(partial(index.maintain, now_s()))
+                await defer(Work.MAINTENANCE)
+        except DamagedIndex as error:
+            self._damaged(error)
+        except QuorumlogError as error:
+            index.pause_maintenance(now_s(), error)
+        finally:
+            self._maintaining = None
+
     @property
     def lacks_uploaded(self) -> bool:
         """Whether the index needs batches that only the bucket has."""
-        return self._index.first_needed(self._index.covered_index + 1) is None
+        return self._index.lacks_older
 
     async def _add_uploaded(self) -> bool:
         """Add the batches that only the bucket has. Returns whether those of the log can follow."""
-        index = self._index
         while self._uploaded.is_known and not self._is_closing:
             if not self.lacks_uploaded:
                 return True
-            batches = await self._uploaded.batches_from(index.covered_index + 1)
+            await self._add_some_uploaded(self._index)
             self._stall = ""
-            await self._executor.run(partial(index.add_older, batches))
         return False
+
+    async def _add_some_uploaded(self, index: KeyIndex) -> None:
+        batches = await self._uploaded.batches_from(index.covered_index + 1)
+        await self._executor.run(partial(index.add_older, batches))
 
     async def catch_up(self) -> None:
         """Wait until the index contains everything that is applied now.

@@ -10,13 +10,14 @@ from quorumlog.admin.cluster import ClusterAdmin
 from quorumlog.admin.worker_count import WorkerCount
 from quorumlog.backups.copying import copy_node
 from quorumlog.backups.restore import restore
-from quorumlog.control.key_indexes import SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.errors import InvalidArgument, UnsafeChange, UnusableDirectory
+from quorumlog.log.key_index.store import Changes, Covered
 from quorumlog.metadata._pb import metadata_pb2 as pb
 from quorumlog.metadata.model import PartitionInfo
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.ports import Space
-from quorumlog.runtime.system import SystemClock
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.status.reports.usage import Usage
 from quorumlog.status.room import DiskRoom, Shortage
 from sim.restore.backups import DATA
@@ -80,8 +81,10 @@ def test_a_move_that_waits_for_one_disk_takes_no_room_on_another():
 
 
 def test_the_key_index_of_a_replica_needs_room_too(tmp_path):
-    stores = SqliteKeyStores(str(tmp_path))
-    stores.open(1).close()
+    stores = FileKeyStores(SystemDisk(), str(tmp_path))
+    store = stores.open(1)
+    store.write(Changes(), Covered(1, b""))
+    store.close()
     source = Usage({1: 200 * MIB}, index_sizes=stores.sizes())
     (shortage,) = find_shortages([move(1, "b")], {"a": source, "b": disk(300)}).values()
     assert shortage.needed_bytes > 200 * MIB

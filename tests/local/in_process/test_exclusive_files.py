@@ -69,8 +69,14 @@ def test_a_file_in_use_keeps_its_descriptor(disk):
         assert system_file.read_at(0, 1) == b"a"
 
 
+def converting(disk):
+    disk.make_directory(f"{disk.path}/key-indexes")
+    file_with(disk, "key-indexes/1.sqlite", b"").close()
+    return ExclusiveKeyStores(disk).open(1)
+
+
 def test_an_index_connects_again(disk):
-    store = ExclusiveKeyStores(disk).open(1)
+    store = converting(disk).old
     for use in (store.covered, lambda: store.forget_before(1)):
         disk.give_back()
         assert os.listdir(f"{disk.path}/key-indexes") == ["1.sqlite"]
@@ -80,7 +86,7 @@ def test_an_index_connects_again(disk):
 
 def test_nothing_reaches_a_copy_that_has_taken_the_path(disk, tmp_path):
     stores = ExclusiveKeyStores(disk)
-    file, store = file_with(disk, "file", b"a"), stores.open(1)
+    file, (store, runs, _, _) = file_with(disk, "file", b"a"), converting(disk)
     disk.give_back()
     os.rename(disk.path, tmp_path / "moved")
     shutil.copytree(tmp_path / "moved", disk.path)
@@ -89,6 +95,7 @@ def test_nothing_reaches_a_copy_that_has_taken_the_path(disk, tmp_path):
         lambda: file_with(disk, "new", b""),
         lambda: disk.remove(f"{disk.path}/file"),
         lambda: store.forget_before(1),
+        lambda: runs.forget_before(1),
         store.clear,
         lambda: stores.remove(1),
     ):

@@ -1,7 +1,7 @@
 """The key index of a log: its stores, embedded logs with versions, and what damage does to it."""
 
 import asyncio
-import sqlite3
+import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -25,7 +25,6 @@ from quorumlog.errors import (
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import check_records, encode_body, encode_record, encode_versions
-from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.store import (
     Changes,
@@ -35,31 +34,23 @@ from quorumlog.log.key_index.store import (
     MemoryKeyStore,
     Removals,
 )
-from quorumlog.log.segments.paths import KEY_INDEX_NAME
 from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
+from support.key_indexes import entries_in, opened
 
 ID = "quorumlog-id"
 
 
-class OftenFlushed(BufferedKeyStore):
-    """Writes every second change at once, so that entries are in both stores."""
-
-    def write(self, changes: Changes, covered: Covered) -> None:
-        super().write(changes, covered)
-        self.count = getattr(self, "count", 0) + 1
-        if self.count % 2:
-            self.flush()
+KEY_INDEX_NAME = "keys.runs"
 
 
-@pytest.fixture(params=["memory", "sqlite", "buffered", "often flushed"])
+@pytest.fixture(params=["memory", "sqlite", "runs"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[KeyStore]:
     kinds: dict[str, Callable[[], KeyStore]] = {
         "memory": MemoryKeyStore,
         "sqlite": lambda: SqliteKeyStore(f"{tmp_path}/keys"),
-        "buffered": lambda: BufferedKeyStore(MemoryKeyStore()),
-        "often flushed": lambda: OftenFlushed(SqliteKeyStore(f"{tmp_path}/keys")),
+        "runs": lambda: opened(tmp_path / "keys"),
     }
     store = kinds[request.param]()
     yield store
@@ -333,25 +324,20 @@ def _garbage(path: Path) -> None:
 
 
 def _truncated(path: Path) -> None:
-    path.write_bytes(path.read_bytes()[:5000])
+    path.write_bytes(path.read_bytes()[:-1000])
 
 
 def _zeros_within(path: Path) -> None:
-    content = bytearray(path.read_bytes())
-    content[4096:] = bytes(len(content) - 4096)
-    path.write_bytes(content)
+    content = path.read_bytes()
+    path.write_bytes(content[:100] + bytes(4096) + content[4196:])
 
 
 def _wrong_value(path: Path) -> None:
-    with sqlite3.connect(path) as connection:
-        connection.execute("UPDATE entries SET place = place + (1 << 20)")
-    connection.close()
+    path.write_bytes(path.read_bytes().replace(b"\0k7\0", b"\0k8\0"))
 
 
 def _other_format(path: Path) -> None:
-    with sqlite3.connect(path) as connection:
-        connection.execute("PRAGMA user_version = 99")
-    connection.close()
+    path.write_bytes(b"QLR\x63" + path.read_bytes()[4:])
 
 
 @pytest.mark.long
@@ -362,7 +348,9 @@ def test_a_damaged_index_is_built_again(damage: Callable[[Path], None], tmp_path
     with quorumlog.open(tmp_path, key_index=True) as log:
         for number in range(300):
             log.append_keyed([(b"%d" % (number % 100), b"v")])
-    damage(tmp_path / KEY_INDEX_NAME)
+        assert versions(log, b"7") == [0, 1, 2]
+    (run,) = (tmp_path / KEY_INDEX_NAME).iterdir()
+    damage(run)
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert log.append_keyed([(b"7", b"v")], expected={b"7": 2}).versions == (3,)
         assert versions(log, b"7") == [0, 1, 2, 3]
@@ -385,6 +373,8 @@ def test_the_index_of_another_log_is_not_used(tmp_path: Path) -> None:
     for name, count in (("one", 5), ("two", 3)):
         with quorumlog.open(tmp_path / name, key_index=True) as log:
             log.append_keyed([(b"a", b"%d" % number) for number in range(count)])
+            assert len(versions(log, b"a")) == count
+    shutil.rmtree(tmp_path / "two" / KEY_INDEX_NAME)
     (tmp_path / "one" / KEY_INDEX_NAME).replace(tmp_path / "two" / KEY_INDEX_NAME)
     with quorumlog.open(tmp_path / "two", key_index=True) as log:
         assert versions(log, b"a") == [0, 1, 2]
@@ -400,7 +390,7 @@ def test_versions_survive_compaction_and_a_new_index(tmp_path: Path) -> None:
         before = versions(log, b"a")
         assert before[-1] == 59
         assert len(before) < 5
-    (tmp_path / KEY_INDEX_NAME).unlink()
+    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
     with quorumlog.open(tmp_path, **settings) as log:  # type: ignore[arg-type]
         assert versions(log, b"a") == before
         assert log.append_keyed([(b"a", b"")], expected={b"a": 59}).versions == (60,)
@@ -413,7 +403,7 @@ def test_versions_survive_the_deletion_of_older_records(tmp_path: Path) -> None:
         log.append_keyed([(b"b", b"x")])
         log.delete_before(30)
         assert versions(log, b"a") == list(range(30, 40))
-    (tmp_path / KEY_INDEX_NAME).unlink()
+    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == list(range(30, 40))
         log.delete_before(40)
@@ -593,7 +583,7 @@ def test_a_truncated_key_keeps_its_newest_record_and_its_versions(tmp_path: Path
         log.truncate_key(b"a", 99)
         assert versions(log, b"a") == [5]
         assert len(list(log.read())) == 6
-    (tmp_path / KEY_INDEX_NAME).unlink()
+    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == [5]
         assert log.append_keyed([(b"a", b"")], expected={b"a": 5}).versions == (6,)
@@ -610,7 +600,7 @@ def test_a_truncation_ends_where_the_versions_begin_again(is_open: bool, tmp_pat
         log.delete_before(7)
         log.append_keyed([(b"a", b"new"), (b"a", b"newer")])
         assert versions(log, b"a") == [0, 1]
-    (tmp_path / KEY_INDEX_NAME).unlink()
+    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == [0, 1]
 
@@ -701,9 +691,7 @@ def test_the_index_frees_the_space_of_deleted_records(
         log.delete_before(90)
         log.append_keyed([(b"new", b"")])
         assert len(list(log.list_keys())) == 11
-    with sqlite3.connect(tmp_path / KEY_INDEX_NAME) as connection:
-        assert connection.execute("SELECT count(*) FROM entries").fetchone() == (11,)
-    connection.close()
+    assert entries_in(tmp_path / KEY_INDEX_NAME) == 11
 
 
 def test_versions_of_a_client_are_refused_and_ignored_if_they_do_not_fit(tmp_path: Path) -> None:
@@ -729,9 +717,9 @@ def test_the_index_of_an_embedded_log_forgets_what_compaction_removes(tmp_path: 
         log.housekeep()
         log.housekeep()
         assert log.append_keyed([(b"a", b"w"), (b"b", b"w")]).versions == (20, 0)
-    with closing(sqlite3.connect(tmp_path / KEY_INDEX_NAME)) as index:
-        assert index.execute("SELECT count(*) FROM entries WHERE version < 19").fetchone()[0] <= 1
-        assert index.execute("SELECT id FROM record_ids").fetchall() == [(b"19",)]
+    with closing(opened(tmp_path / KEY_INDEX_NAME)) as index:
+        assert index.entries(b"a", 0, 0, 1, reverse=False)[0].version == 19
+        assert [each for each in range(20) if index.offset_of(b"%d" % each) is not None] == [19]
 
 
 def test_a_conflict_names_a_wrong_end_together_with_the_keys() -> None:

@@ -186,15 +186,6 @@ class InheritingDisk(SystemDisk):
             super().make_directory(path)
             self.pass_on_access(path)
 
-    def prepare_database(self, path: str) -> None:
-        """Create the empty file of an SQLite database, if it is missing. SQLite would let no group
-        write to it. Its other files get the mode of this one, and the group of their directory."""
-        self.pass_on_access(os.path.dirname(path))
-        # Only a new file is opened: closing a descriptor would release the locks of SQLite.
-        with suppress(OSError):  # SQLite reports it, if it matters
-            os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
-            self.pass_on_access(path)
-
     def pass_on_access(self, path: str) -> None:
         """Give the file or folder at ``path`` the mode and the group of the data. Nothing happens
         to a link, to a file of another user, or where the file system has no modes."""

@@ -10,16 +10,16 @@ as a writer has opened the directory.
 """
 
 import os
-import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.log.journal.anchor import JournalPaths
-from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
+from quorumlog.log.key_index.files import open_sqlite
+from quorumlog.log.key_index.store import Conversion, KeyStore, MemoryKeyStore
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.runtime.memory_disk import MemoryDisk
@@ -91,20 +91,17 @@ class UnchangedDirectory:
                 self._synced.add(path)
             return file.read_at(byte_position, size_bytes)
 
-    def open(self, group: RaftGroupId) -> KeyStore:
-        """Return a temporary copy of a partition's key index, with the WAL of SQLite."""
-        original = SqliteKeyStores(f"{self._path}/{KEY_INDEXES}").path_of(group)
+    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
+        """Return a temporary copy of a partition's key index. It is not worth converting."""
         try:
             self._copies = self._copies or TemporaryDirectory(
                 prefix="quorumlog-", ignore_cleanup_errors=True
             )
-            copies = SqliteKeyStores(self._copies.name)
-            for suffix in ("", "-wal"):
-                with suppress(FileNotFoundError):
-                    shutil.copyfile(f"{original}{suffix}", f"{copies.path_of(group)}{suffix}")
+            copy = FileKeyStores(self._real, self._copies.name).files_of(group)
+            FileKeyStores(self._real, self._path).files_of(group).copy_to(copy)
         except OSError:
             return MemoryKeyStore()  # the node builds it from the log
-        return copies.open(group)
+        return open_sqlite(copy.sqlite) if self._real.exists(copy.sqlite) else copy.open()
 
     def sizes(self) -> Mapping[RaftGroupId, int]:
         return {}

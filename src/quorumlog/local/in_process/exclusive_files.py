@@ -30,11 +30,13 @@ import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from quorumlog.control.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.control.key_indexes import FileKeyStores
 from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
+from quorumlog.log.key_index.store import Conversion, KeyStore
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.cached_reads import may_block
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
@@ -146,7 +148,7 @@ class ExclusiveDisk:
     """The ``Disk`` of the node of the directory ``path``. Any thread may use it.
 
     Attributes:
-        indexes: the open key indexes, by the Raft group of their partition.
+        indexes: the key indexes in SQLite, by the Raft group of their partition.
         has_lost_files: even files that have a descriptor must not be used any more.
     """
 
@@ -175,7 +177,6 @@ class ExclusiveDisk:
         self.file_stamps = real.file_stamps
         self.identity_of = real.identity_of
         self.is_locked = real.is_locked
-        self.prepare_database = real.prepare_database
         _process.disks.add(self)
 
     def watch(self) -> None:
@@ -464,19 +465,23 @@ class _File:
             file.close()
 
 
-class ExclusiveKeyStores(SqliteKeyStores):
-    """The key indexes in the directory of ``disk``."""
+class ExclusiveKeyStores(FileKeyStores):
+    """The key indexes in the directory of ``disk``. Runs are ordinary files of that disk, but the
+    SQLite file of an earlier release is not."""
+
+    _disk: ExclusiveDisk
 
     def __init__(self, disk: ExclusiveDisk) -> None:
-        super().__init__(f"{disk.path}/{KEY_INDEXES}")
-        self._disk = disk
+        super().__init__(disk, disk.path)
 
-    def open(self, group: RaftGroupId) -> "SqliteKeyStore":
+    def open(self, group: RaftGroupId) -> KeyStore | Conversion:
         self._disk.check()
-        self._directory.mkdir(exist_ok=True)
+        return self.files_of(group).open(partial(self._open_sqlite, group))
+
+    def _open_sqlite(self, group: RaftGroupId, path: str) -> KeyStore:
         with _process.no_fork:
             self._close(group)
-            index = self._disk.indexes[group] = _Index(self._disk, str(self.path_of(group)))
+            index = self._disk.indexes[group] = _Index(self._disk, path)
         return index.store
 
     def remove(self, group: RaftGroupId) -> None:
@@ -491,18 +496,17 @@ class ExclusiveKeyStores(SqliteKeyStores):
 
 
 class _Index:
-    """An open key index as a holder of descriptors. Its store connects again by itself after
+    """A key index in SQLite as a holder of descriptors. Its store connects again by itself after
     :meth:`give_back`."""
 
     descriptors = _INDEX_DESCRIPTORS
     store: "SqliteKeyStore"
 
     def __init__(self, disk: ExclusiveDisk, path: str) -> None:
-        # Imported here, because a directory without key indexes does not need SQLite.
+        # Imported here, because only a conversion needs SQLite.
         from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
         self._disk = disk
-        self._path = path
         self._is_open = False
         try:
             self.store = SqliteKeyStore(path, before_use_of_path=self._before_use_of_path)
@@ -524,4 +528,3 @@ class _Index:
         :meth:`give_back`."""
         self._disk.check()
         _process.make_room(self)
-        self._disk.prepare_database(self._path)

@@ -1,0 +1,27 @@
+"""Looks into the files of a closed key index."""
+
+from contextlib import closing
+from pathlib import Path
+
+from quorumlog.log.key_index.runs.store import RunKeyStore
+from quorumlog.runtime.system import SystemDisk
+
+MANY = 1 << 40
+
+
+def opened(path: Path, keys=None) -> RunKeyStore:
+    store = RunKeyStore(SystemDisk(), str(path.parent), str(path))
+    store.open(keys)
+    return store
+
+
+def entries_in(path: Path) -> int:
+    assert path.exists()
+    with closing(opened(path)) as store:
+        keys = store.keys(b"", None, MANY)
+        return sum(len(store.entries(key, 0, 0, MANY, reverse=False)) for key in keys)
+
+
+def contents_of(directory: Path) -> dict[Path, bytes]:
+    paths = (path for path in directory.rglob("*") if path.is_file())
+    return {path.relative_to(directory): path.read_bytes() for path in paths}
