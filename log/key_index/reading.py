@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
     # Clients use this module too, and do not need the storage engine.
     from quorumlog.log.key_index.store import Entry
-    from quorumlog.log.reading.readable import ReadableLog
+    from quorumlog.log.reading.view import LogView
 
 EncodedRecord = tuple[bytes, int, int, int]
 """A message ``Record`` as it is stored, its offset, the time of its append, and its version."""
@@ -283,7 +283,7 @@ def _content(record: Record | VersionedRecord) -> RecordData:
     return RecordData(record.value, record.key, headers)
 
 
-def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[list[EncodedRecord]]:
+def read_entries(log: "LogView", entries: Sequence["Entry"]) -> Iterator[list[EncodedRecord]]:
     """The records of ``entries``, some at a time, without those that compaction removed in the
     meantime.
 

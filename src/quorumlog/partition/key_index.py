@@ -42,7 +42,7 @@ from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.partition.key_pages import KeyPages, KnownPage
-from quorumlog.partition.key_reads import read_from_log
+from quorumlog.partition.key_reads import Queried, read_from_log, run_query
 from quorumlog.partition.uploaded import UploadedRecords
 from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
@@ -224,6 +224,11 @@ class PartitionKeyIndex:
             self._maintaining = None
 
     @property
+    def missing_records(self) -> int:
+        """About how many records the index, or its conversion, still has to add."""
+        return (self._index.successor or self._index).missing_records
+
+    @property
     def lacks_uploaded(self) -> bool:
         """Whether the index needs batches that only the bucket has."""
         return self._index.lacks_older
@@ -375,11 +380,11 @@ class PartitionKeyIndex:
         """As :meth:`read`, without the known pages."""
         try:
             while True:
-                entries = await self._entries(key, version, limit, reverse, min_offset)
+                entries, page = await self._entries(key, version, limit, reverse, min_offset)
                 if not entries:
                     return [], False
                 deletions = self._index.deletions
-                page = await self.read_page(entries)
+                page = page or await self.read_page(entries)
                 records, count = page.records, page.count
                 if len(records) < count and deletions != self._index.deletions:
                     continue  # it may have some of the records of one deletion, and lack the others
@@ -396,7 +401,7 @@ class PartitionKeyIndex:
 
     async def _entries(
         self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
-    ) -> Sequence[Entry]:
+    ) -> Queried:
         """The entries for :meth:`read`. If possible, the newest ones come from memory, because
         :meth:`catch_up` costs a transaction, which is several times a read."""
         replica, index = self.replica, self._index
@@ -411,12 +416,11 @@ class PartitionKeyIndex:
             except (IndexBehind, WouldBlock):
                 query = None
             if query is not None:
-                entries = await replica.read(query)
+                queried = await run_query(replica, query)
                 if before == (index.deletions, index.discards):
-                    return entries
-        return await self._query(
-            partial(index.entries, key, version, limit, reverse=reverse, min_offset=min_offset)
-        )
+                    return queried
+        stored = partial(index.entries, key, version, limit, reverse=reverse, min_offset=min_offset)
+        return await self._query(stored), None
 
     async def _query(self, query: Callable[[], T]) -> T:
         """Ask the index when it has everything that is applied now. Raises as :meth:`catch_up`."""

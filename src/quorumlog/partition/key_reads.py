@@ -6,11 +6,12 @@ kernel does not tell what it has cached, one thread reads the whole page. An *en
 of the key with the offset of its record.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
 from typing import Final
 
+from quorumlog.errors import OffsetOutOfRange
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.store import Entry
@@ -24,6 +25,28 @@ _THREADS: Final = 4
 _ENTRIES_PER_THREAD: Final = 16
 _BYTES_PER_THREAD: Final = 512 * 1024
 """A thread reads no further record or batch at this size."""
+
+Queried = tuple[Sequence[Entry], PageReader | None]
+"""The result of a query of the key index, and its complete page if that was read with it."""
+
+
+async def run_query(replica: Replica, query: Callable[[], Sequence[Entry]]) -> Queried:
+    """Ask the key index, in a thread if necessary. Raises as ``query`` and
+    :func:`read_from_log`."""
+    try:
+        return cached(query), None
+    except CacheUnknown:
+        return await replica.reads.in_thread(partial(_query_and_read, replica.log, query))
+    except WouldBlock:
+        return await replica.reads.in_thread(query), None
+
+
+def _query_and_read(log: ReadableLog, query: Callable[[], Sequence[Entry]]) -> Queried:
+    entries = query()
+    try:
+        return entries, _completed(log, PageReader(entries))
+    except OffsetOutOfRange:
+        return entries, None  # some records may be in the bucket
 
 
 async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReader:
@@ -45,7 +68,7 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
             if cached(partial(page.read_some, find)):
                 return page
         except CacheUnknown:
-            return await replica.reads.in_thread(partial(completed, replica.log, page))
+            return await replica.reads.in_thread(partial(_completed, replica.log, page))
         except WouldBlock:
             pass
         else:
@@ -57,7 +80,7 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
         await defer(Work.READ)
 
 
-def completed(log: ReadableLog, page: PageReader) -> PageReader:
+def _completed(log: ReadableLog, page: PageReader) -> PageReader:
     """Read the rest of ``page``. Blocks, and raises as :func:`read_from_log`."""
     while not page.read_some(log.records_at):
         pass
