@@ -200,7 +200,9 @@ class KeyIndex:
     @property
     def missing_records(self) -> int:
         """About how many records of the log are not in the index yet."""
-        return self._log.end_offset - max(self._covered_offset, self._log.start_offset)
+        if self._covered.last_index >= self._log.last_index:
+            return 0
+        return self._log.end_offset - max(self._covered_offset, self.start_offset)
 
     @property
     def _covered_offset(self) -> int:

@@ -221,6 +221,11 @@ DISK_SIZE = _gauge("quorumlog_disk_size_bytes", "Size of the file system of the 
 DISK_FREE = _gauge("quorumlog_disk_free_bytes", "Space in it that the node can use.")
 DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for lack of space.")
 CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a corrupt log.")
+UNINDEXED_RECORDS = _gauge(
+    "quorumlog_key_index_missing_records",
+    "Records that the key indexes of this node lack: those of the last second, or the rest of a "
+    "build or conversion.",
+)
 DAMAGED_ONLY_COPIES = _gauge(
     "quorumlog_damaged_only_copies",
     "Open partitions with one replica in which the node has found corruption since its start.",

@@ -239,6 +239,8 @@ class NodeMetrics:
         samples.set(f.DISK_FULL, host.space.is_low)
         samples.set(f.CORRUPTIONS, host.counts.corruptions)
         samples.set(f.DAMAGED_ONLY_COPIES, len(host.damaged_only_copies()))
+        indexes = self._controller.key_indexes.values()
+        samples.set(f.UNINDEXED_RECORDS, sum(index.missing_records for index in indexes))
         samples.set(f.EXPIRED_RECORDS, cleaned.expired_records)
         samples.set(f.FREED_BYTES, cleaned.removed_bytes)
         samples.set(f.COMPACTED_RECORDS, cleaned.compacted_records)
