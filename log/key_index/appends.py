@@ -199,13 +199,15 @@ class KeyedAppends:
         Raises:
             KnownRecordId: the log has the record already. This is checked first.
             ConditionFailed: nothing may be appended.
-            IndexBehind: there are conditions, and the index is far behind.
+            IndexBehind: there are conditions, and the index is far behind. Or another thread has
+                discarded it meanwhile.
             InvalidArgument: the batch is too large with the versions.
             InvalidBatch: the body is not a ``RecordBatch``.
             DamagedIndex
         """
         if draft.kind is not Kind.RECORDS:
             return PreparedBatch(draft, (), ())
+        discards = self._index.discards
         try:
             self.follow()
         except IndexBehind:
@@ -213,7 +215,11 @@ class KeyedAppends:
                 raise
             plain = decompress(draft.body, draft.codec)
             return PreparedBatch(with_versions(draft, plain, (), self._compression_level), (), ())
-        return self.expect(self.check(ParsedAppend(draft, conditions)))
+        try:
+            return self.expect(self.check(ParsedAppend(draft, conditions)))
+        finally:
+            if discards != self._index.discards:
+                raise IndexBehind  # neither a result nor a refusal counts
 
     def check(self, append: ParsedAppend) -> PreparedBatch:
         """The part of :meth:`prepare` after :meth:`follow`. It changes nothing here, so it may run

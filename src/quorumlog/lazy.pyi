@@ -48,7 +48,7 @@ from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.maintenance import MaintenanceReport
 from quorumlog.log.format.page import Page
 from quorumlog.log.inspection.damage import Finding
-from quorumlog.log.key_index.store import KeyStore
+from quorumlog.log.key_index.store import Conversion, KeyStore
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.net.tls.settings import Tls
 from quorumlog.node.config import NodeConfig
@@ -81,6 +81,7 @@ __all__ = [
     "Connector",
     "ConsumedBatch",
     "Consumer",
+    "Conversion",
     "CopiedLog",
     "Decision",
     "Election",

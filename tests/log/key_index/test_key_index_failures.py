@@ -8,8 +8,9 @@ import pytest
 
 import quorumlog
 from quorumlog import RecordData, StorageError
+from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
-from quorumlog.log.key_index.store import Changes, Covered, Entry
+from quorumlog.log.key_index.store import Changes, Covered, DamagedIndex, Entry
 from quorumlog.testing import Cluster
 from support.key_indexes import contents_of, opened
 from support.small_disks import filled, mounted
@@ -99,3 +100,18 @@ def test_a_node_is_read_by_key_on_a_full_disk(tmp_path):
             client.append_keyed("keyed", [RecordData(b"new", b"1")])
             assert [client.newest("keyed", key).value for key in (b"1", b"2")] == [b"new", b"old"]
         assert index.samefile(disk / "link")
+
+
+@pytest.mark.parametrize("query", ["newest", "entries"])
+def test_a_call_is_repeated_if_another_thread_discards_the_index(query, tmp_path, monkeypatch):
+    def discard_first(store, *arguments, **options):
+        monkeypatch.undo()
+        log._keyed._index.discard(DamagedIndex("found by a merge"))
+        return getattr(store, query)(*arguments, **options)
+
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        log.append_keyed([(b"a", b"1")])
+        assert log.newest(b"a").version == 0
+        monkeypatch.setattr(RunKeyStore, query, discard_first)
+        assert log.append_keyed([(b"a", b"2")]).versions == (1,)
+        assert [record.version for record in log.read_key(b"a")] == [0, 1]
