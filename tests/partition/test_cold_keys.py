@@ -8,18 +8,21 @@ from functools import partial
 import pytest
 
 from quorumlog.cleaning.retention import RetentionConfig
-from quorumlog.errors import ConditionFailed, NotLeader, Overloaded
+from quorumlog.errors import ConditionFailed, NotLeader, Overloaded, RecordIdReused
 from quorumlog.kafka.appending import Appender
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
+from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import RECORD_ID, versions_of
 from quorumlog.partition import produce_queues
 from quorumlog.partition.bucket.storage import TieringConfig
+from quorumlog.partition.values import KeyedAck, KeyRead
+from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.runtime.scheduler import Work
-from quorumlog.types import RecordData
+from quorumlog.types import ABSENT, KeySpan, RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers
 from support.steps import let_steps_take
@@ -313,3 +316,167 @@ async def test_each_kind_of_append_waits_for_its_versions(append):
         cluster.disk_answers.set()
         batch = cluster.replica.log.batch_at((await appending).base_offset)
         assert versions_of(batch)[1] == (EVENTS,)
+
+
+def evict_only(cluster, *cold_keys):
+    """Let only the queries for these keys need the disk."""
+
+    def from_disk(query, key, *arguments, **options):
+        if key in cold_keys and not may_block():
+            raise WouldBlock
+        return query(key, *arguments, **options)
+
+    cluster.cache_index()
+    index = key_index(cluster)._index
+    index.newest = partial(from_disk, index.newest)
+    index.entries = partial(from_disk, index.entries)
+
+
+def key_index(cluster):
+    return cluster.nodes["a"].controller.key_indexes[cluster.group("t")]
+
+
+def append_together(cluster, *expected, may_omit=True):
+    epochs, term, _ = cluster.broker.leader_epochs("t", 0, ANY_TOPIC)
+    admission = Admission(epochs, term, epochs.ends, None) if may_omit else None
+    appends = [(event(key), {key: version}) for key, version in expected]
+    return cluster.broker.append_together("t", 0, appends, 0, ANY_TOPIC, admission)
+
+
+async def read_together(cluster, *keys):
+    reads = [KeyRead(key, 0, False, 0, 0) for key in keys]
+    pages = await cluster.broker.read_together("t", 0, reads, ANY_TOPIC)
+    return {keys[number]: len(page.records) for number, page in pages.items()}
+
+
+@simulated
+async def test_calls_for_other_keys_neither_wait_for_a_lookup_nor_void_it():
+    async with cold_stream() as cluster:
+        evict_only(cluster, b"key")
+        broker, cluster.early_reads = cluster.broker, 1
+        append = await cluster.held(cluster.append(EVENTS - 1))
+        async with asyncio.timeout(10):
+            await broker.append_keyed("t", 0, event(b"other"), {b"other": EVENTS - 1})
+            assert len((await broker.read_key("t", 0, b"other", 0)).records) == EVENTS + 1
+            await broker.truncate_key("t", 0, b"other", 5)
+            await broker.produce("t", 0, event(b"other", None))
+            await broker.delete_before("t", 0, 10)
+        await asyncio.sleep(2)
+        cluster.disk_answers.set()
+        assert (await append).versions == (EVENTS,)
+        assert cluster.held_reads == 1
+
+
+@simulated
+async def test_an_append_waits_for_a_lookup_with_its_record_id():
+    async with cold_stream() as cluster:
+        evict_only(cluster, b"key")
+        cluster.early_reads = 1
+        first = await cluster.held(cluster.append(EVENTS - 1, record_id=b"new"))
+        same_id = event(b"other", record_id=b"new")
+        second = await cluster.held(cluster.broker.append_keyed("t", 0, same_id, {}))
+        cluster.disk_answers.set()
+        await first
+        with pytest.raises(RecordIdReused):
+            await second
+
+
+@simulated
+async def test_a_truncation_waits_for_a_lookup_of_its_key():
+    async with cold_stream() as cluster:
+        cluster.early_reads = 1
+        append = await cluster.held(cluster.append(KeySpan(0, 2 * EVENTS - 2, 0)))
+        cluster.cache_index()
+        truncation = await cluster.held(cluster.broker.truncate_key("t", 0, b"key", 5))
+        cluster.disk_answers.set()
+        await asyncio.gather(append, truncation)
+
+
+@simulated
+async def test_a_check_is_repeated_if_retention_has_deleted_its_key_meanwhile():
+    async with cold_stream() as cluster:
+        cluster.early_reads = 1
+        append = await cluster.held(cluster.append(EVENTS - 1))
+        await cluster.broker.delete_before("t", 0, 2 * EVENTS)
+        await asyncio.sleep(2)
+        cluster.disk_answers.set()
+        with pytest.raises(ConditionFailed):
+            await append
+
+
+@simulated
+async def test_a_check_does_not_trust_an_index_that_was_discarded_meanwhile():
+    async with cold_stream() as cluster:
+        append = await cluster.held(cluster.append(ABSENT))
+        key_index(cluster)._index.discard(DamagedIndex("a wrong checksum"))
+        cluster.disk_answers.set()
+        with pytest.raises(ConditionFailed):
+            await append
+
+
+@simulated
+async def test_appends_share_a_batch_beside_a_cold_one_and_a_refused_one():
+    async with cold_stream() as cluster:
+        evict_only(cluster, b"key")
+        cold, first, refused, second = await append_together(
+            cluster, (b"key", EVENTS - 1), (b"a", ABSENT), (b"other", ABSENT), (b"b", ABSENT)
+        )
+        assert (cold, type(refused), cluster.held_reads) == (None, ConditionFailed, 0)
+        assert (first.base_offset, second.base_offset) == (2 * EVENTS, 2 * EVENTS + 1)
+        assert cluster.replica.log.batch_at(first.base_offset).header.record_count == 2
+
+
+@pytest.mark.parametrize(("may_omit", "last"), [(False, (b"b", ABSENT)), (True, (b"key", EVENTS))])
+@simulated
+async def test_a_cold_append_is_not_omitted_for_a_plain_stub_or_before_its_successor(
+    may_omit, last
+):
+    async with cold_stream() as cluster:
+        evict_only(cluster, b"key")
+        expected = (b"key", EVENTS - 1), (b"a", ABSENT), last
+        group = await cluster.held(append_together(cluster, *expected, may_omit=may_omit))
+        cluster.disk_answers.set()
+        assert [type(each) for each in await group] == [KeyedAck] * 3
+
+
+@simulated
+async def test_cold_and_long_reads_are_omitted_beside_a_quick_one():
+    async with cold_stream() as cluster:
+        evict_only(cluster, b"key")
+        long = Draft.of(encode_body([RecordData(b"", b"long")] * 200), 200)
+        await cluster.broker.produce("t", 0, long)
+        assert await read_together(cluster, b"key", b"long", b"other") == {b"other": EVENTS}
+        assert cluster.held_reads == 0
+
+
+@simulated
+async def test_a_response_with_several_reads_has_a_limited_size():
+    async with cold_stream() as cluster:
+        cluster.cache_index()
+        keys = [b"%d" % number for number in range(20)]
+        for key in keys:
+            await cluster.broker.produce("t", 0, event(key, bytes(100_000)))
+        assert [*await read_together(cluster, *keys)] == keys[:11]
+
+
+@simulated
+async def test_cold_calls_share_a_thread_unless_it_takes_long():
+    async with cold_stream() as cluster:
+        expected = (b"key", EVENTS - 1), (b"other", EVENTS - 1)
+        assert await read_together(cluster, b"key", b"other") == {}
+        assert await append_together(cluster, *expected) == [None, None]
+        cluster.disk_answers.set()
+        cluster.held_reads = 0
+        assert await read_together(cluster, b"key", b"other") == {b"key": EVENTS, b"other": EVENTS}
+        acks = await append_together(cluster, *expected)
+        assert [each.versions for each in acks] == [(EVENTS,)] * 2
+        assert cluster.held_reads == 2
+
+
+@simulated
+async def test_shared_reads_do_not_trust_an_index_that_was_discarded_meanwhile():
+    async with cold_stream() as cluster:
+        reads = await cluster.held(read_together(cluster, b"key", b"other"))
+        key_index(cluster)._index.discard(DamagedIndex("a wrong checksum"))
+        cluster.disk_answers.set()
+        assert await reads == {}

@@ -96,8 +96,8 @@ class KeyedWriters:
             await asyncio.sleep(rng.uniform(0, _LONGEST_PAUSE_S))
 
     async def _burst(self, name: bytes, client: AsyncClient, rng: random.Random) -> None:
-        """Let several tasks append, mostly to keys of their own. Their appends share calls and
-        batches, and the later ones use streams."""
+        """Let several tasks append, mostly to keys of their own. Their appends and reads share
+        calls, and the later ones use streams."""
 
         async def write(writer: int, key: bytes) -> None:
             for version in range(2):
@@ -109,6 +109,10 @@ class KeyedWriters:
                     return
                 if appended.versions != (version,):
                     raise Violation(f"{record_id!r} has the versions {appended.versions}")
+                newest = await client.newest(KEYED_TOPIC, key)
+                is_deleted = self._history().first_offset > appended.offset
+                if not is_deleted and (newest is None or newest.value != record_id):
+                    raise Violation(f"a read after {record_id!r} has returned {newest}")
 
         keys = [b"%s %d" % (name, number) for number in (0, 1, 2, rng.randrange(2, 4))]
         writes = starmap(write, enumerate(keys))

@@ -9,7 +9,7 @@ import pytest
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, source_of
+from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, source_of
 
 
 @contextmanager
@@ -95,3 +95,19 @@ async def test_a_node_of_release_0_4_serves_backward_reads_and_versions_of_aggre
             events = [event async for event in store.read_all(reverse=True)]
             assert [event.data for event in events] == list(range(101, -1, -1))
             assert (await totals.load("a", as_of=events[0].time)).state == 102
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("older", [RELEASE_0_2, RELEASE_0_3, RELEASE_0_6])
+async def test_concurrent_loads_share_calls_only_while_the_node_can(tmp_path, older):
+    listen = free_address()
+    running = partial(_running, tmp_path, listen, free_address())
+    events = [(f"stream-{number}", NewEvent(number, "numbered")) for number in range(40)]
+    async with AsyncClient(listen) as client:
+        store = client.event_store("events")
+        for release in (older, None, older):
+            with running(release):
+                await store.append_batch(events)
+                loaded = await asyncio.gather(*(store.load(name) for name, _ in events))
+                assert [event.data for each in loaded for event in each] == [*range(40)]
+                assert bool(client._keyed_calls._older_leaders) == (release is not None)

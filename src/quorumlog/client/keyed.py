@@ -64,7 +64,7 @@ from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.runtime.call_groups import MAX_GROUP_BYTES, CallGroups
+from quorumlog.runtime.call_groups import MAX_GROUP_BYTES, CallGroups, Resuming
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import as_bytes
@@ -104,6 +104,8 @@ _FULL_PAGE: Final = 1000
 
 _READ_WAIT_S: Final = 0.005
 """A read waits at most this long for the previous call, which may be waiting for the disk."""
+_FIRST_READS: Final = 16
+"""With all reads in one call, the client and the node would wait for each other in turn."""
 _MAX_OLDER_LEADERS: Final = 1000
 _MAX_SHARING_RECORDS: Final = 1000
 """An append with more records fills its call, because it would delay the others."""
@@ -174,8 +176,15 @@ class KeyedCalls:
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
-        self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS)
-        self._reads = CallGroups(self._read_all, MAX_GROUPED_READS, _READ_WAIT_S)
+        resuming = Resuming()
+        self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS, resuming)
+        self._reads = CallGroups(
+            self._read_all,
+            MAX_GROUPED_READS,
+            resuming,
+            max_wait_s=_READ_WAIT_S,
+            first_requests=_FIRST_READS,
+        )
         self._older_leaders: set[_Target] = set()
         """The partitions whose last response came from a node that takes one read in a call."""
         self._doubts: dict[tuple[str, int, TopicId, bytes], Doubt] = {}

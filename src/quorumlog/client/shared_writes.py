@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Generic, TypeVar
 
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.call_groups import CallGroups, Resuming
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 K = TypeVar("K", bound=Hashable)
@@ -28,11 +28,12 @@ class SharedWrites(Generic[K, Q, R]):
         self,
         send: Callable[[K, Sequence[Q], Doubt], Awaitable[Sequence[R | None]]],
         max_requests: int,
+        resuming: Resuming | None = None,
     ) -> None:
         """``send`` makes all attempts of one call, and updates the doubt. It returns a response for
         each request. After None for a request, ``CallGroups`` sends that request again, alone."""
         self._send = send
-        self._groups = CallGroups(self._send_all, max_requests)
+        self._groups = CallGroups(self._send_all, max_requests, resuming)
         self._in_flight: dict[int, asyncio.Event] = {}
         """By the ``id`` of a doubt: the end of the shared call that has its write."""
 

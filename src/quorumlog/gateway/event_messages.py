@@ -12,6 +12,14 @@ from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.types import RECORD_ID, RecordData, VersionedRecord, given_time_ms
 
 _JSON: Final = "json"
+_TEXT_FIELDS: Final = {
+    models.TYPE: "type",
+    models.CODEC: "codec",
+    models.CORRELATION_ID: "correlation_id",
+    models.CAUSATION_ID: "causation_id",
+    models.SUBJECT: "subject",
+}
+"""The fields of an event that have the text of a header, by its name."""
 
 
 def record_of(key: bytes, event: pb.Event) -> RecordData:
@@ -52,26 +60,34 @@ def record_of(key: bytes, event: pb.Event) -> RecordData:
 
 def message_of(record: VersionedRecord) -> pb.Event:
     """A plain producer can write any headers, and those must not stop a subscription."""
-    texts = {name: value.decode(errors="replace") for name, value in record.headers.items()}
-    id, schema = record.headers[RECORD_ID], record.headers.get(models.SCHEMA, b"1")
-    prefix = models.METADATA_PREFIX
-    return pb.Event(
-        id=str(UUID(bytes=id)) if len(id) == 16 else id.hex(),
-        type=texts.get(models.TYPE),
-        data=record.value,
-        codec=texts.get(models.CODEC, _JSON),
-        schema=int(schema) if schema.isdigit() and len(schema) < 10 else 0,
-        metadata={
-            name.removeprefix(prefix): text
-            for name, text in texts.items()
-            if name.startswith(prefix)
-        },
-        correlation_id=texts.get(models.CORRELATION_ID),
-        causation_id=texts.get(models.CAUSATION_ID),
-        event_time_ms=given_time_ms(record),
-        subject=texts.get(models.SUBJECT),
-        stream=(record.key or b"").decode(errors="replace"),
-        version=max(record.version, 0),
-        position=record.offset,
-        timestamp_ms=record.timestamp_ms,
-    )
+    # Only the fields that it has, and in place, because keyword arguments are slower.
+    event = pb.Event()
+    event.codec, event.schema = _JSON, 1
+    for name, value in record.headers.items():
+        if name == RECORD_ID:
+            event.id = _id_text(value)
+        elif name in _TEXT_FIELDS:
+            setattr(event, _TEXT_FIELDS[name], value.decode(errors="replace"))
+        elif name == models.SCHEMA:
+            event.schema = int(value) if value.isdigit() and len(value) < 10 else 0
+        elif name.startswith(models.METADATA_PREFIX):
+            text = value.decode(errors="replace")
+            event.metadata[name.removeprefix(models.METADATA_PREFIX)] = text
+    if record.value is not None:
+        event.data = record.value
+    time_ms = given_time_ms(record)
+    if time_ms is not None:
+        event.event_time_ms = time_ms
+    event.stream = (record.key or b"").decode(errors="replace")
+    event.version = max(record.version, 0)
+    event.position = record.offset
+    event.timestamp_ms = record.timestamp_ms
+    return event
+
+
+def _id_text(record_id: bytes) -> str:
+    """As ``str(UUID(...))`` for 16 bytes, but faster."""
+    text = record_id.hex()
+    if len(record_id) != 16:
+        return text
+    return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"

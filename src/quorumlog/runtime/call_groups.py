@@ -6,7 +6,6 @@ share writes and messages between nodes, however many of them wait.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
@@ -34,12 +33,34 @@ class _Call(Generic[Q, R]):
 
 @dataclass(slots=True, eq=False)
 class _Group(Generic[Q, R]):
-    """Calls to one target that are sent together, in one request."""
+    """Calls to one target that are sent together, in one request.
+
+    Attributes:
+        successor: wakes the task that sends the next group.
+        joiners: wake the tasks of all calls but the first.
+    """
 
     calls: list[_Call[Q, R]]
     size_bytes: int
+    max_requests: int
     is_sent: bool = False
-    done: asyncio.Event = field(default_factory=asyncio.Event)
+    successor: "asyncio.Future[None] | None" = None
+    joiners: "list[asyncio.Future[None]]" = field(default_factory=list)
+
+
+class Resuming:
+    """Counts the shared calls that have ended, and whose tasks have not all continued yet. A
+    request waits for these tasks. Otherwise the first would send its next request alone, and all
+    others would wait for it."""
+
+    calls = 0
+
+    def add(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.calls += 1
+        loop.call_soon(self._remove)
+
+    def _remove(self) -> None:
+        self.calls -= 1
 
 
 class CallGroups(Generic[K, Q, R]):
@@ -50,9 +71,21 @@ class CallGroups(Generic[K, Q, R]):
         self,
         send: Callable[[K, Sequence[Q]], Awaitable[Sequence[R | None]]],
         max_requests: int,
+        resuming: Resuming | None = None,
+        *,
         max_wait_s: float = _MAX_WAIT_S,
+        first_requests: int | None = None,
     ) -> None:
-        """``send`` returns a response for each request. None: send that request alone."""
+        """
+        Args:
+            send: returns a response for each request. None: send that request alone.
+            resuming: shared with other kinds of calls that the same tasks make.
+            first_requests: a group has at most this number of requests, or as many as are ahead of
+                it. The node then works on one group while the client works on another.
+        """
+        self._resuming = resuming or Resuming()
+        self._first_requests = first_requests or max_requests
+        self._unanswered = 0
         self._send = send
         self._max_requests = max_requests
         self._max_wait_s = max_wait_s
@@ -63,13 +96,20 @@ class CallGroups(Generic[K, Q, R]):
         """Send a request that may be repeated whenever another one of its group has to be."""
         if not is_in_loop():
             return await self.send_alone(target, request)
-        key = asyncio.get_running_loop(), target
+        loop = asyncio.get_running_loop()
+        key = loop, target
         call: _Call[Q, R] = _Call(request)
         newest = self._newest.get(key)
-        if newest is not None and self._accepts(newest, size_bytes):
-            await self._join(newest, call, size_bytes)
-        else:
-            await self._lead(key, _Group([call], size_bytes), newest)
+        ahead = self._unanswered
+        self._unanswered += 1
+        try:
+            if newest is not None and _accepts(newest, size_bytes):
+                await _join(loop, newest, call, size_bytes)
+            else:
+                limit = min(max(self._first_requests, ahead), self._max_requests)
+                await self._lead(key, _Group([call], size_bytes, limit), newest)
+        finally:
+            self._unanswered -= 1
         if call.error is not None:
             raise call.error
         return await self.send_alone(target, request) if call.response is None else call.response
@@ -80,50 +120,66 @@ class CallGroups(Generic[K, Q, R]):
             raise ProtocolError("the node's response has no result for the request")
         return responses[0]
 
-    def _accepts(self, group: _Group[Q, R], size_bytes: int) -> bool:
-        has_room = group.size_bytes + size_bytes <= MAX_GROUP_BYTES
-        return has_room and not group.is_sent and len(group.calls) < self._max_requests
-
-    async def _join(self, group: _Group[Q, R], call: _Call[Q, R], size_bytes: int) -> None:
-        group.calls.append(call)
-        group.size_bytes += size_bytes
-        try:
-            await group.done.wait()
-        finally:
-            if not group.is_sent:
-                # This task was cancelled, or the one that was to send the group.
-                group.calls.remove(call)
-
     async def _lead(
         self,
         key: tuple[asyncio.AbstractEventLoop, K],
         group: _Group[Q, R],
         previous: _Group[Q, R] | None,
     ) -> None:
+        loop, target = key
         self._newest[key] = group
         try:
-            if previous is not None and previous.done.is_set():
-                await asyncio.sleep(0)  # the other tasks of that group may have requests too
-            elif previous is not None:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._max_wait_s):
-                        await previous.done.wait()
+            if previous is not None:
+                await self._wait_for(loop, previous)
+            if self._resuming.calls and len(group.calls) < group.max_requests:
+                await asyncio.sleep(0)
             group.is_sent = True
-            responses = await self._send(key[1], [call.request for call in group.calls])
+            responses = await self._send(target, [call.request for call in group.calls])
             for call, response in zip(group.calls, responses, strict=False):
                 call.response = response
         except QuorumlogError as error:
             for call in group.calls:
                 call.error = error
         finally:
-            group.done.set()
-            if group.is_sent and len(group.calls) > 1:
-                # The tasks of the group continue first. Otherwise the first of them would send its
-                # next request alone, and all others would wait for it.
-                key[0].call_soon(self._forget, key, group)
-            else:
-                self._forget(key, group)
+            if self._newest.get(key) is group:
+                del self._newest[key]
+            # First, so that a full group leaves before the tasks of this one use the processor.
+            if group.successor is not None:
+                _wake(group.successor)
+            for joiner in group.joiners:
+                _wake(joiner)
+            if group.joiners:
+                self._resuming.add(loop)
 
-    def _forget(self, key: tuple[asyncio.AbstractEventLoop, K], group: _Group[Q, R]) -> None:
-        if self._newest.get(key) is group:
-            del self._newest[key]
+    async def _wait_for(self, loop: asyncio.AbstractEventLoop, previous: _Group[Q, R]) -> None:
+        woken = previous.successor = loop.create_future()
+        timer = loop.call_later(self._max_wait_s, _wake, woken)
+        try:
+            await woken
+        finally:
+            timer.cancel()
+
+
+def _accepts(group: _Group[Q, R], size_bytes: int) -> bool:
+    has_room = group.size_bytes + size_bytes <= MAX_GROUP_BYTES
+    return has_room and not group.is_sent and len(group.calls) < group.max_requests
+
+
+async def _join(
+    loop: asyncio.AbstractEventLoop, group: _Group[Q, R], call: _Call[Q, R], size_bytes: int
+) -> None:
+    woken = loop.create_future()
+    group.joiners.append(woken)
+    group.calls.append(call)
+    group.size_bytes += size_bytes
+    try:
+        await woken
+    finally:
+        if not group.is_sent:
+            # This task was cancelled, or the one that was to send the group.
+            group.calls.remove(call)
+
+
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)

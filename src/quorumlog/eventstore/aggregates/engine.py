@@ -23,7 +23,7 @@ The store for threads uses these coroutines too. Each call that can wait goes th
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
@@ -383,4 +383,5 @@ def _version_of(snapshot: Snapshot | None) -> int | KeyState:
 
 
 def _with_id(record: RecordData, record_id: bytes) -> RecordData:
-    return replace(record, headers={**(record.headers or {}), RECORD_ID: record_id})
+    headers = {**(record.headers or {}), RECORD_ID: record_id}
+    return RecordData(record.value, record.key, headers, timestamp=record.timestamp)
