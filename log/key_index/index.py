@@ -46,7 +46,7 @@ from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.runtime.cached_reads import cached
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
 
@@ -527,10 +527,10 @@ class KeyIndex:
     def peek(
         self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
     ) -> Sequence[Entry]:
-        """As :meth:`entries`, but it raises WouldBlock instead of waiting for the disk."""
-        return cached(
-            lambda: self.entries(key, version, limit, reverse=reverse, min_offset=min_offset)
-        )
+        """As :meth:`entries`, but it raises WouldBlock instead of taking a lock of SQLite."""
+        if self._conversion is not None:
+            raise WouldBlock
+        return self.entries(key, version, limit, reverse=reverse, min_offset=min_offset)
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before ``before_version``, except its

@@ -4,7 +4,9 @@ This never reports corruption. Where a row is missing or does not match, it stop
 reads the whole batch, whose own checksum decides.
 """
 
+from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -92,6 +94,19 @@ class Positions:
             pass  # the read of the batch raises it again, after the records before it
         return found
 
+    def peek(self, offsets: Sequence[int]) -> Found:
+        """As :meth:`records_at` within one segment, if its files are open. It takes no lock."""
+        found: Found = {}
+        segments = self.state.layout.segments
+        segment = segments[bisect_right(segments, offsets[0], key=_known_base_offset) - 1]
+        located, opened = segment.located, self.files.peek(segment)
+        # To open a cipher may take the lock of the key ring.
+        if located and opened and opened.positions and opened.header.key is None:
+            with suppress(_BadRow, WouldBlock):
+                readable = located.offsets
+                _read(opened.positions, opened, located, readable, offsets, found, _MAX_FOUND_BYTES)
+        return found
+
     def _read_segment(self, offsets: Sequence[int], found: Found, room_bytes: int) -> int:
         """Add the next records, as far as they are in one segment. Returns the remaining room."""
         offset = offsets[len(found)]
@@ -134,6 +149,11 @@ class Positions:
         with self.state.lock:
             segment.located = segment.located or located
             return segment.located
+
+
+def _known_base_offset(segment: Segment) -> int:
+    """A search that meets an unknown one may end at a segment that lacks the offset."""
+    return segment.base_offset if segment.is_loaded else 0
 
 
 def _read(

@@ -130,7 +130,12 @@ class PositionWriter:
         end_offset = later[0].base_offset if later else self._state.layout.end_offset
         before = segment.located or nothing_located(segment.header)
         rows_bytes = (end_offset - segment.base_offset) * ROW_BYTES
-        if before.next_index > last_index or not 0 < rows_bytes <= _MAX_SIZE_RATIO * segment.end:
+        is_wanted = 0 < rows_bytes <= _MAX_SIZE_RATIO * segment.end
+        path = positions_path_of(segment.path)
+        if is_whole and not is_wanted and self._disk.exists(path):
+            self._publish(segment, nothing_located(segment.header))
+            self._remove(path)  # an earlier release may have compacted the segment
+        if before.next_index > last_index or not is_wanted:
             if is_whole:
                 self._finished.add(segment)
             return is_whole
@@ -139,7 +144,6 @@ class PositionWriter:
         opened = self._lookup.acquire(segment)
         if opened is None:
             return False
-        path = positions_path_of(segment.path)
         with opened:
             if opened.is_pinned:
                 return False  # compaction has yet to remove the files of the former segment

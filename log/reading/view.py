@@ -339,10 +339,12 @@ class LogView:
         found = self.positions.records_at(offsets) if self.needs_positions else None
         return found or self.batches_at(offsets)
 
-    def peek_batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
-        """As ``batches_at`` for committed offsets, from memory and without a lock. Raises
-        WouldBlock if the first one is not there. The caller checks the start of the log."""
-        found = self._layout.tail.batches_at(offsets)
+    def peek_records_at(self, offsets: Sequence[int]) -> "Mapping[int, EncodedRecord | Batch]":
+        """As ``records_at``, from memory and open files, and without a lock. Raises WouldBlock if
+        the first one is not there. The caller checks the start of the log."""
+        positions = self._positions
+        located = None if positions is None else positions.peek(offsets)
+        found = located or self._layout.tail.batches_at(offsets)
         if not found:
             raise WouldBlock
         return found

@@ -195,6 +195,11 @@ class SegmentFiles:
                 raise
         return opened
 
+    def peek(self, segment: Segment) -> OpenSegment | None:
+        """The file of the segment if it is open, without a lock. It may be closed at any time."""
+        opened = self._opened.get(segment.path)
+        return opened if opened is not None and _is_of(segment, opened.header) else None
+
     def load(self, segment: Segment) -> Segment:
         """Load ``segment`` if necessary, and return it. Errors as ``acquire``."""
         if not segment.is_loaded:

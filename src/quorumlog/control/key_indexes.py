@@ -7,7 +7,7 @@ partition's Raft group. The reconciler runs on every node, for leaders and follo
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.files import IndexFiles
@@ -17,12 +17,14 @@ from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_pages import KeyPages
-from quorumlog.partition.position_files import PositionFiles
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.partition.position_files import PositionFiles
 
 _log = get_logger(__name__)
 
@@ -119,7 +121,7 @@ class KeyIndexReconciler:
         self._has_descriptors = has_descriptors
         self._executor = executor
         self._reader = reader
-        self._positions = PositionFiles(executor)
+        self._positions: PositionFiles | None = None
         self._pages = KeyPages()
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
@@ -154,17 +156,27 @@ class KeyIndexReconciler:
             index.advance()
             index.maintain()
         if not self._host.is_read_only:  # its writes would stay in memory
-            self._positions.follow(index.replica.log for index in self.indexes.values())
+            self._write_positions()
         if not assigned:
             return None
         return _FOLLOW_S if len(self.indexes) == len(assigned) else _OPEN_RETRY_S
+
+    def _write_positions(self) -> None:
+        logs = [it.replica.log for it in self.indexes.values() if it.replica.log.needs_positions]
+        if logs or self._positions is not None:
+            # Imported here, because a short script does not need it.
+            from quorumlog.partition.position_files import PositionFiles
+
+            self._positions = self._positions or PositionFiles(self._executor)
+            self._positions.follow(logs)
 
     def lacks_space(self, group: RaftGroupId) -> bool:
         """Whether the index of ``group`` is not open because the disk is full."""
         return lacks_space(self._failures.get(group))
 
     async def close(self) -> None:
-        await self._positions.close()
+        if self._positions is not None:
+            await self._positions.close()
         while self.indexes:
             _, index = self.indexes.popitem()
             await index.close()

@@ -48,9 +48,10 @@ from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock, cached
+from quorumlog.runtime.cached_reads import WouldBlock, cached, peeking
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
 _log = get_logger(__name__)
@@ -64,6 +65,9 @@ new leader reads them before its first append."""
 _HELD_RECORDS: Final = 4000
 """With more records in the leader's memory, the store follows at once. To drop many of them, or to
 visit them in a garbage collection, would pause the event loop."""
+
+_MAX_PEEKED: Final = 32
+"""More records than these are left to the node, which keeps their page for the next read."""
 
 _KEYS_PER_QUERY: Final = 32
 """Few, because a key can be as large as a record."""
@@ -301,13 +305,13 @@ class PartitionKeyIndex:
         the node never depends on that thread.
 
         Raises:
-            WouldBlock: memory does not have the answer, or records were deleted meanwhile.
+            WouldBlock: the node has to read, for example from the disk or after a deletion.
         """
         replica = self.replica
         # In this order: a deletion that has begun by now is then among the applied batches.
-        deleted = self._deleted()
+        discards, deleted = self._index.discards, self._deleted()
         committed = range(min_offset, replica.high_watermark.value)
-        applied_index = replica.applied_index
+        applied = replica.applied_index
         if self._is_closing or self._damage is not None or not self.lookups.is_current:
             raise WouldBlock
         older: list[EncodedRecord] = []
@@ -316,11 +320,24 @@ class PartitionKeyIndex:
             older = known.records
             _, _, _, last_version = older[-1]
             version, limit = last_version + 1, limit - len(older)
-        entries = self._appends.peek(key, version, limit, committed, applied_index, reverse=reverse)
-        page = PageReader(entries)
-        while not page.read_some(replica.log.peek_batches_at):
-            pass
-        if len(page.records) < len(entries) or deleted != self._deleted() or not replica.serving:
+
+        def read() -> tuple[Sequence[Entry], PageReader]:
+            most = min(limit, _MAX_PEEKED + 1)
+            found = self._appends.peek(key, version, most, committed, applied, reverse=reverse)
+            if len(found) > _MAX_PEEKED:
+                raise WouldBlock
+            page = PageReader(found)
+            while not page.read_some(replica.log.peek_records_at):
+                pass
+            return found, page
+
+        try:
+            entries, page = peeking(read)
+        except (DamagedIndex, StorageError) as error:
+            reraise_interruption(error)
+            raise WouldBlock from None
+        is_same = (discards, deleted) == (self._index.discards, self._deleted())
+        if len(page.records) < len(entries) or not (is_same and replica.serving):
             raise WouldBlock
         return older + page.records, len(entries) == limit
 

@@ -2,13 +2,10 @@
 
 import asyncio
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from quorumlog.log.log import Log
+from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.ports import Executor
-
-if TYPE_CHECKING:
-    from quorumlog.log.positions.writer import PositionWriter
 
 
 class PositionFiles:
@@ -24,7 +21,7 @@ class PositionFiles:
 
     def follow(self, logs: Iterable[Log]) -> None:
         """Write what ``logs`` need now, in the background, and forget all other logs."""
-        self._writers = {log: self._writer_of(log) for log in logs if log.needs_positions}
+        self._writers = {log: self._writers.get(log) or PositionWriter(log) for log in logs}
         self._due |= {log: None for log, writer in self._writers.items() if writer.is_due}
         if self._due and (self._task is None or self._task.done()):
             self._task = asyncio.ensure_future(self._write())
@@ -33,12 +30,6 @@ class PositionFiles:
         self._writers = {}
         if self._task is not None:
             await asyncio.wait([self._task])
-
-    def _writer_of(self, log: Log) -> "PositionWriter":
-        # Imported here, because a short script does not need it.
-        from quorumlog.log.positions.writer import PositionWriter
-
-        return self._writers.get(log) or PositionWriter(log)
 
     async def _write(self) -> None:
         while self._due:

@@ -11,6 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from quorumlog.signal_handlers import reraise_interruption
+
 T = TypeVar("T")
 
 _NO_WAIT: Final[int | None] = getattr(os, "RWF_NOWAIT", None)
@@ -31,6 +33,7 @@ class CacheUnknown(WouldBlock):
 
 class _Thread(threading.local):
     may_block = True
+    is_peeking = False
 
 
 _thread: Final = _Thread()
@@ -48,6 +51,21 @@ def cached(read: Callable[[], T]) -> T:
 def may_block() -> bool:
     """False within :func:`cached`."""
     return _thread.may_block
+
+
+def peeking(read: Callable[[], T]) -> T:
+    """As :func:`cached`, for a program's thread that reads the files of an exclusive directory, and
+    must take none of their locks. Other disks ignore this mode, so a signal handler can use them.
+    """
+    before, _thread.is_peeking = _thread.is_peeking, True
+    try:
+        return read()
+    finally:
+        _thread.is_peeking = before
+
+
+def is_peeking() -> bool:
+    return _thread.is_peeking
 
 
 def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> bytes:
@@ -69,6 +87,7 @@ def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> byt
             large.truncate(got)
             data = large.getvalue()
     except OSError as error:
+        reraise_interruption(error)
         # A blocking read reports real errors.
         raise CacheUnknown if error.errno == errno.EOPNOTSUPP else WouldBlock from None
     if got < size_bytes and byte_position + got < os.fstat(descriptor).st_size:

@@ -19,7 +19,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
 from quorumlog.runtime import unpatched
-from quorumlog.runtime.cached_reads import WouldBlock, may_block, read_page_cache
+from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, may_block, read_page_cache
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer
 
@@ -102,6 +102,13 @@ class SystemFile:
             parts.append(data)
             got += len(data)
         return b"".join(parts)
+
+    def peek_at(self, byte_position: int, size_bytes: int) -> bytes:
+        """As ``read_at``, but raise WouldBlock if the page cache is known to lack the bytes."""
+        try:
+            return read_page_cache(self._descriptor, byte_position, size_bytes)
+        except CacheUnknown:
+            return self.read_at(byte_position, size_bytes)
 
     def write_at(self, byte_position: int, buffers: Sequence[Buffer]) -> None:
         if len(buffers) > _MAX_BUFFERS:

@@ -14,10 +14,12 @@ from quorumlog import ABSENT, Closed
 from quorumlog.client.local_transport import HandedCall
 from quorumlog.errors import DirectoryChanged, HistoryLost, UnknownTopic
 from quorumlog.eventstore import NewEvent
+from quorumlog.local.in_process import exclusive_files
 from quorumlog.local.in_process.node_thread import node_thread
 from quorumlog.log.key_index.reading import PageReader
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.leader import LedPartition
+from quorumlog.runtime import cached_reads
 from support.direct_calls import counted, interrupted_at, once
 from support.waiting import wait_for
 
@@ -73,7 +75,7 @@ def during_next_read(monkeypatch, action):
     read_some = PageReader.read_some
 
     def act_and_read(page, find):
-        assert find.__name__ == "peek_batches_at"
+        assert find.__name__ == "peek_records_at"
         action()
         return read_some(page, find)
 
@@ -193,6 +195,49 @@ def test_the_stream_may_change_at_any_place_of_a_read(client, store, node, chang
             break
         assert numbers(store, stream) == numbers(store, stream) == after
     assert place > 30
+
+
+@pytest.fixture
+def stored(client, path):
+    """A store whose streams are only in files, which the node has opened."""
+    events = [(f"s{number % 300}", NewEvent(number, "Counted")) for number in range(600)]
+    client.event_store("e").append_batch(events)
+    client.backup(path.with_name("copy"))
+    with quorumlog.connect(path.with_name("copy"), exclusive=True) as other:
+        store = indexed_store(other, path.with_name("copy"))
+        numbers(store, "s0")
+        yield store
+
+
+@pytest.mark.parametrize("no_wait", [cached_reads._NO_WAIT, None])
+def test_a_first_load_needs_no_request(stored, monkeypatch, no_wait):
+    monkeypatch.setattr(cached_reads, "_NO_WAIT", no_wait)
+    requests = counted(monkeypatch, HandedCall, "run")
+    assert numbers(stored, "s7") == [7, 307]
+    assert not requests
+
+
+@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.slow)])
+def test_the_files_may_be_closed_and_used_at_any_place_of_a_read(stored, step):
+    def handler():
+        assert cached_reads.may_block()
+        for disk in exclusive_files._process.disks:
+            disk.give_back()
+        assert [event.data for event in stored.read("s0", reverse=True)] == [300, 0]
+
+    for place in count(0, step):
+        with handled_at(place, handler) as called:
+            # The node keeps no page of a reverse read, so each one reads the files.
+            assert [event.data for event in stored.read("s7", reverse=True)] == [307, 7]
+        if not called:
+            break
+    assert place > 100
+
+
+def test_a_damaged_index_is_left_to_the_node(stored, path):
+    for run in path.with_name("copy").rglob("*.run"):
+        run.write_bytes(bytes(run.stat().st_size))
+    assert numbers(stored, "s7") == [7, 307]
 
 
 def test_deletions_are_seen_before_the_index_has_them(store):

@@ -268,6 +268,11 @@ def test_a_segment_of_mostly_removed_records_has_no_file(disk):
     write(fill(log))
     check(log)
     assert not disk.exists(FILE)
+    disk.open(FILE, create=True).close()
+    log.roll()
+    log.flush()
+    write(log)
+    assert not disk.exists(FILE)
 
 
 def test_files_go_with_their_segments(disk):

@@ -38,8 +38,9 @@ from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.log.key_index.store import Conversion, KeyStore
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.cached_reads import may_block
+from quorumlog.runtime.cached_reads import WouldBlock, is_peeking, may_block
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer, RaftGroupId
 
 if TYPE_CHECKING:
@@ -227,6 +228,8 @@ class ExclusiveDisk:
         return _File(self, self._files, path, self._real.open, create=create)
 
     def open_readonly(self, path: str) -> "_File":
+        if is_peeking():
+            raise WouldBlock
         return _File(self, self._files, path, self._real.open_readonly)
 
     def lock(self, path: str) -> "_Lock":
@@ -381,12 +384,27 @@ class _File:
             self._users -= 1
 
     def read_at(self, byte_position: int, size_bytes: int) -> bytes:
+        if is_peeking():
+            return self._peek_at(byte_position, size_bytes)
         if not (may_block() or self._disk.has_lost_files):
             # This read waits for nothing, so it may keep the mutex, which is faster than `with`.
             with self._mutex:
                 return (self.system_file or self._open()).read_at(byte_position, size_bytes)
         with self as file:
             return file.read_at(byte_position, size_bytes)
+
+    def _peek_at(self, byte_position: int, size_bytes: int) -> bytes:
+        """Read without a lock. ``system_file`` changes before its descriptor is closed, so the
+        bytes are those of this file if it is the same afterwards."""
+        file = self.system_file
+        if file is not None and not self._disk.has_lost_files:
+            try:
+                data = file.peek_at(byte_position, size_bytes)
+                if file is self.system_file:
+                    return data
+            except OSError as error:
+                reraise_interruption(error)
+        raise WouldBlock
 
     def size_bytes(self) -> int:
         with self as file:
