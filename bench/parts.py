@@ -23,7 +23,9 @@ from bench.plain import measure_plain
 from bench.report import Report, publish, render
 from bench.scenarios import measure_large_cluster, measure_stalls
 from bench.soak import measure_soak
-from bench.stream_loads import measure_stream_loads
+from bench.stores.aged import measure_aged_store
+from bench.stores.busy import measure_busy_store
+from bench.stores.first_loads import measure_first_loads
 from bench.tenants import measure_tenants
 from bench.workers import measure_workers
 
@@ -55,6 +57,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
         measure_tenants,
         published=("`execute`", "Load a stream", "A script", "Memory for each"),
     ),
+    "busy": measure_busy_store,
     "peers": measure_peers,
     "loads": measure_loads,
     "mixed": measure_mixed,
@@ -62,7 +65,8 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "stalls": measure_stalls,
     "scale": measure_large_cluster,
     "eventstore": measure_eventstore,
-    "streams": measure_stream_loads,
+    "first_loads": measure_first_loads,
+    "aged": measure_aged_store,
     "coordination": _table_of(measure_coordination),
     "partitions": measure_partitions,
     "workers": _table_of(measure_workers),

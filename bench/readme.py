@@ -8,7 +8,7 @@ from typing import Final
 
 from bench.markdown import first_table, markdown_table, part_of
 
-QUOTED_PARTS: Final = ("peers", "steady", "directory")
+QUOTED_PARTS: Final = ("peers", "steady", "busy")
 
 _OURS: Final = "quorumlog"
 _WITHOUT_FSYNC: Final = "Kafka without fsync"
@@ -27,7 +27,7 @@ def summary(page: str) -> str:
     A choice of rows could flatter quorumlog. So the text below the table names the other rows of
     the comparison that a peer wins.
     """
-    peers, steady, directory = (part_of(page, part) for part in QUOTED_PARTS)
+    peers, steady, busy = (part_of(page, part) for part in QUOTED_PARTS)
     bests = {row["best figure"]: row for row in first_table(peers)}
     one_record, *others = (
         (title, _peer_figures(bests.get(name, {}))) for name, title in PEER_ROWS.items()
@@ -41,14 +41,14 @@ def summary(page: str) -> str:
         ("The same with 100 partitions", _steady(steady, spread, "memory of nodes")),
     ]
     rows = [[title, *_cells(each)] for title, each in figures if any(each.values())]
-    machines = re.findall(r"([^;\n]+, \d+ CPUs)", "\n".join((peers, steady, directory)))
+    machines = re.findall(r"([^;\n]+, \d+ CPUs)", "\n".join((peers, steady, busy)))
     heading = (
         "Three nodes and the clients share one machine "
         f"({' or '.join(sorted({machine.strip() for machine in machines}))}). "
         "Clients run in Python unless noted. The best figure with fsync is bold.\n"
     )
     table = markdown_table(["", *_SYSTEMS], rows)
-    return "\n".join(filter(None, [heading, table, _other_leads(bests), _event_store(directory)]))
+    return "\n".join(filter(None, [heading, table, _other_leads(bests), _event_store(busy)]))
 
 
 def _other_leads(bests: dict[str, dict[str, str]]) -> str:
@@ -63,17 +63,22 @@ def _other_leads(bests: dict[str, dict[str, str]]) -> str:
     return f"In the full comparison, {'; '.join(clauses)}.\n" if clauses else ""
 
 
-def _event_store(directory: str) -> str:
-    """For a plain ``file:`` address, as in the README's example."""
-    for row in first_table(directory):
-        if row["what"].startswith("Load a stream") and row["configured"].startswith("1 process"):
-            ours = row["measured"].partition(";")[0]
-            sqlite = row["compared"].partition("SQLite (")[2].partition(";")[0]
-            return (
-                f"An event store in a `file:` directory loads a stream and appends to it at "
-                f"{ours}, and plain SQLite at {sqlite}.\n"
-            )
-    return ""
+def _event_store(busy: str) -> str:
+    """Every row of the busy store, with the first figure of its cells."""
+    measured = first_table(busy)
+    if not measured:
+        return ""
+    system, alone, together, _, cpu = measured[0]
+    figures = [{title: cell.partition(";")[0] for title, cell in row.items()} for row in measured]
+    table = markdown_table(
+        [system, alone, together, f"servers' CPU time for each, {cpu}"],
+        [[row[system], row[alone], row[together], f"{row[cpu]} µs"] for row in figures],
+    )
+    return (
+        "In a [busy event store](docs/benchmarks.md#a-busy-event-store), each command loads "
+        "another stream of ten events, and appends one. Systems have one node unless noted.\n\n"
+        f"{table}"
+    )
 
 
 def _peer_figures(row: dict[str, str]) -> dict[str, str]:

@@ -37,6 +37,10 @@ class Servers:
     def send_signal(self, name: str, number: int) -> None:
         self._processes[name].send_signal(number)
 
+    def stop(self, name: str, signal_number: int) -> None:
+        self.send_signal(name, signal_number)
+        self._processes[name].wait()
+
     def check_running(self) -> None:
         """Raises ServerFailed if one of the processes has ended."""
         for name, process in self._processes.items():

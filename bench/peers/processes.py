@@ -3,13 +3,9 @@
 import contextlib
 import os
 import re
+import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
-
-_USER_TIME: Final = 11
-_KERNEL_TIME: Final = 12
-"""Positions in ``/proc/PID/stat``, after the name of the program."""
 
 
 def server_pids(directory: Path) -> list[int]:
@@ -43,18 +39,29 @@ def servers_memory_bytes(directory: Path) -> int:
 
 def cpu_s(pids: Iterable[int]) -> float:
     """The CPU time of all their threads since they started, with that in the kernel."""
-    ticks = 0
+    total_s = 0.0
     for pid in pids:
-        fields = _read(pid, "stat").rpartition(b")")[2].split()
-        if fields:
-            ticks += int(fields[_USER_TIME]) + int(fields[_KERNEL_TIME])
-    return ticks / os.sysconf("SC_CLK_TCK")
+        # What `clock_getcpuclockid` returns on Linux. /proc rounds each process down to 10 ms.
+        clock = ~pid << 3 | 2
+        with contextlib.suppress(OSError):  # it has ended
+            total_s += time.clock_gettime(clock)
+    return total_s
 
 
 def disk_read_bytes(pids: Iterable[int]) -> int:
     """What they have read since they started, without what the page cache had."""
     counts = (re.search(rb"read_bytes: (\d+)", _read(pid, "io")) for pid in pids)
     return sum(int(count[1]) for count in counts if count)
+
+
+def written_bytes(pid: int) -> int:
+    """What it has passed to ``write`` and its relatives since it started."""
+    return int(re.findall(rb"wchar: (\d+)", _read(pid, "io"))[0])
+
+
+def peak_memory_bytes(pid: int) -> int:
+    """Its largest resident set, with mapped files."""
+    return 1024 * int(re.findall(rb"VmHWM:\s+(\d+) kB", _read(pid, "status"))[0])
 
 
 def pin(pid: int, cpus: Sequence[int]) -> None:

@@ -15,6 +15,7 @@ from examples.local_cluster import LocalCluster
 from quorumlog import Client
 from quorumlog.log.format.batch import HEADER_SIZE, Kind, decode_header
 from support.benchmark_pages import copy_pages, section_of
+from support.database_servers import find_postgresql
 
 
 @pytest.mark.cluster
@@ -25,7 +26,8 @@ from support.benchmark_pages import copy_pages, section_of
         ("capacity", 5),
         ("scale", 10),
         ("eventstore", 4),
-        ("streams", 5),
+        ("first_loads", 4),
+        ("aged", 9),
         ("coordination", 4),
         ("partitions", 5),
         ("workers", 1),
@@ -35,6 +37,19 @@ from support.benchmark_pages import copy_pages, section_of
 def test_every_figure_is_measured(tmp_path, part, rows):
     report = PARTS[part](tmp_path, Scale(repeats=1, factor=0.005))
     assert len(first_table(report.text)) == rows
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_the_busy_store_reaches_the_readme_with_all_its_peers(tmp_path):
+    pytest.importorskip("umadb")
+    if not find_postgresql():
+        pytest.skip("needs PostgreSQL")
+    report = PARTS["busy"](tmp_path, Scale(repeats=2, factor=0.005))
+    publish("busy", report, copy_pages(tmp_path) / "docs/benchmarks.md")
+    quoted = first_table(section_of(tmp_path / "README.md", "summary").partition("[busy")[2])
+    systems = [row["commands on 1,000 events"].split()[0].rstrip(",") for row in quoted]
+    assert systems == [*["quorumlog"] * 3, "PostgreSQL", "UmaDB", "SQLite"]
 
 
 def test_the_capacity_of_a_cluster_is_its_cores_divided_by_the_time_in_clear_text(tmp_path):

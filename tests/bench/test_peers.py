@@ -330,7 +330,7 @@ def check_readme(root):
     bests = dict(tables_of(first)).get(table.BEST_TITLE, {})
     summary = section_of(root / "README.md", "summary")
     assert summary == readme.summary((root / "docs/benchmarks.md").read_text())
-    [(_, quoted)] = tables_of(summary.replace("**", ""))
+    _, quoted = next(tables_of(summary.replace("**", "")))
     details = {section.split()[0]: next(tables_of(section))[1] for section in sections}
     for (row, title), cell in bests.items():
         system, _, place = title.partition(" ")
@@ -427,12 +427,12 @@ def test_the_cause_of_a_failed_download_is_the_first_error_of_maven():
     assert first_error("") == "no output"
 
 
-def test_the_readme_compares_the_event_store_of_its_example_with_sqlite():
-    page = """<!-- directory -->
-| what | configured | measured | compared |
-|---|---|---|---|
-| Load a stream | exclusive; warm | 900/s; CPU | 1.1 x `eventsourcing` on SQLite (800/s; CPU) |
-| Load a stream | exclusive; in no cache | 1/s; CPU | 0.5 x `eventsourcing` on SQLite (2/s; CPU) |
-| Load a stream | 1 process; streams | 500/s; CPU | 0.25 x SQLite (2,000/s; CPU) |
-<!-- end of directory -->"""
-    assert readme.summary(page).endswith("at 500/s, and plain SQLite at 2,000/s.\n")
+def test_the_readme_quotes_every_system_of_the_busy_store():
+    page = (
+        "<!-- busy -->\n| commands | 1 caller | 32 callers | at 1 | at 32 |\n|---|\n"
+        "| quorumlog | 10/s; 1.00 x | 20/s; 1.00 x | 1; 2 µs | 3; 4 µs |\n"
+        "| PostgreSQL | 30/s; 3.00 x | 40/s; 2.00 x | 5; 6 µs | 7; 8 µs |\n<!-- end of busy -->"
+    )
+    assert readme.summary(page).endswith(
+        "| quorumlog | 10/s | 20/s | 3 µs |\n| PostgreSQL | 30/s | 40/s | 7 µs |\n"
+    )
