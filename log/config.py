@@ -43,7 +43,7 @@ class LogConfig:
         fsync_interval_s: seconds for ``interval`` (above 0, at most 3600).
         max_open_segments: file handles that are kept for reading (1 to 10,000). None are kept while
             half of the allowed files of the process are open. With more handles, reads anywhere in
-            a large log open no file.
+            a large log open no file. With a key index, each may also keep its position file open.
         keys: the key ring. New segments are encrypted with its active key, and encrypted ones are
             read with the key that they name. None, or no active key: new segments are not
             encrypted.

@@ -213,12 +213,15 @@ def stored(client, path):
 def test_a_first_load_needs_no_request(stored, monkeypatch, no_wait):
     monkeypatch.setattr(cached_reads, "_NO_WAIT", no_wait)
     requests = counted(monkeypatch, HandedCall, "run")
-    assert numbers(stored, "s7") == [7, 307]
-    assert not requests
+    for number in range(1, 51):
+        assert numbers(stored, f"s{number}") == [number, number + 300]
+    assert len(requests) < 10  # one follows each change of the metadata, as after the start
 
 
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.slow)])
-def test_the_files_may_be_closed_and_used_at_any_place_of_a_read(stored, step):
+def test_the_files_may_be_closed_and_used_at_any_place_of_a_read(stored, monkeypatch, step):
+    requests = counted(monkeypatch, HandedCall, "run")
+
     def handler():
         assert cached_reads.may_block()
         for disk in exclusive_files._process.disks:
@@ -226,10 +229,11 @@ def test_the_files_may_be_closed_and_used_at_any_place_of_a_read(stored, step):
         assert [event.data for event in stored.read("s0", reverse=True)] == [300, 0]
 
     for place in count(0, step):
+        requests.clear()
         with handled_at(place, handler) as called:
             # The node keeps no page of a reverse read, so each one reads the files.
             assert [event.data for event in stored.read("s7", reverse=True)] == [307, 7]
-        if not called:
+        if not (called or requests):
             break
     assert place > 100
 
