@@ -37,7 +37,7 @@ def run(test):
         addresses, process = cluster.machines.servers, Process("client")
         async with cluster.fabric.new_client(addresses, process, random.Random(0), 5.0) as client:
             await client.alter_topic(TOPIC, config={"key_index": True})
-            await client.append_keyed(TOPIC, [(key, b"%d" % n) for n, key in enumerate(KEYS * 3)])
+            await client.append_keyed(TOPIC, [(key, b"v%d" % n) for n, key in enumerate(KEYS * 3)])
             await asyncio.sleep(2)  # until the index has these
             await client.append_keyed(TOPIC, [(key, key) for key in KEYS])
             await test(client)
