@@ -68,13 +68,31 @@ def test_reads_of_each_kind_share_a_call_and_return_what_they_would_alone(sizes)
     run(test)
 
 
-def test_a_long_read_continues_after_its_shared_page_and_a_large_one_is_sent_alone(sizes):
+def test_long_and_large_reads_are_sent_again_alone(sizes):
     async def test(client):
-        await client.append_keyed(TOPIC, [(b"long", b"long %d" % n) for n in range(150)])
+        await client.append_keyed(TOPIC, [(b"long", b"long %d" % n) for n in range(50)])
         await client.append_keyed(TOPIC, [(b"large", bytes(200_000))])
         found = await asyncio.gather(*(read(client, key) for key in [*KEYS, b"long", b"large"]))
-        assert [*map(len, found)] == [4] * 10 + [150, 1]
+        assert [*map(len, found)] == [4] * 10 + [50, 1]
         assert sizes == [1, 11, 1, 1]
+
+    run(test)
+
+
+def test_a_long_read_is_shared_once_its_page_is_known_and_sees_each_change(sizes):
+    async def test(client):
+        async def versions():
+            sizes.clear()
+            *_, long = await asyncio.gather(*(read(client, key) for key in [*KEYS, b"long"]))
+            return [each.version for each in long]
+
+        await client.append_keyed(TOPIC, [(b"long", b"long %d" % n) for n in range(50)])
+        await versions()
+        await client.append_keyed(TOPIC, [(b"long", b"newer")])
+        assert (await versions(), sizes) == ([*range(51)], [1, 10])
+        await client.truncate_key(TOPIC, b"long", 40)
+        await asyncio.sleep(2)  # until the index has the truncation
+        assert (await versions(), sizes) == ([*range(40, 51)], [1, 10])
 
     run(test)
 

@@ -347,16 +347,20 @@ class PartitionKeyIndex:
 
         if self._damage is not None or (self._build_index and self._must_wait_for_build()):
             return {}
-        index = self._index
-        before = index.deletions, index.discards
+        discards, deleted = self._index.discards, self._deleted()
+
+        def known_of(read: KeyRead) -> list[EncodedRecord]:
+            page = self._known_page(read.key, (read.version, read.min_offset), read.max_records)
+            return [] if read.reverse or page is None or page.deleted != deleted else page.records
+
         try:
             await self.lookups.follow()
-            group = cached(partial(ReadGroup, self.replica, self._appends, reads))
+            group = cached(partial(ReadGroup, self.replica, self._appends, reads, known_of))
         except (IndexBehind, DamagedIndex, WouldBlock):
             return {}
         pages = await group.pages()
-        is_valid = before == (index.deletions, index.discards) and not self._is_closing
-        return pages if is_valid else {}
+        is_same = (discards, deleted) == (self._index.discards, self._deleted())
+        return pages if is_same and not self._is_closing else {}
 
     def follow_log(self) -> None:
         """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by

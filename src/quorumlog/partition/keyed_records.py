@@ -210,7 +210,13 @@ class KeyedRecordHandler:
     ) -> Mapping[int, RecordPage]:
         """Make several reads behind one read barrier, for :meth:`Broker.read_together`."""
         index = await self._current_index(topic, partition, topic_id)
-        return await index.read_together(reads)
+        limited = [
+            read
+            if 0 < read.max_records <= _MAX_RECORDS
+            else read._replace(max_records=_MAX_RECORDS)
+            for read in reads
+        ]
+        return await index.read_together(limited)
 
     def peek(
         self,

@@ -13,17 +13,18 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.key_index.appends import KeyedAppends
-from quorumlog.log.key_index.reading import PageReader
+from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.store import DamagedIndex, Entry
 from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
-_MAX_RECORDS: Final = 128
+_MAX_RECORDS: Final = 32
 _MAX_READ_BYTES: Final = 128 * 1024
 _MAX_STEPS: Final = 16
-"""A read that exceeds one of these is omitted. Large compressed batches take a step each."""
+"""A read that exceeds one of these is omitted. Records of a known page count only with their bytes.
+Large compressed batches take a step each."""
 _MAX_RESPONSE_BYTES: Final = 1024 * 1024
 """At this size, the remaining reads are omitted."""
 _THREAD_WAIT_S: Final = 0.02
@@ -34,13 +35,21 @@ class _Query(NamedTuple):
     number: int
     entries: Callable[[], Sequence[Entry]]
     limit: int
+    known: list[EncodedRecord]
 
 
 class ReadGroup:
     """The reads of one message, at the leader. Its constructor raises as ``KeyedAppends.query``,
     and its result is right under the same condition."""
 
-    def __init__(self, replica: Replica, appends: KeyedAppends, reads: Sequence[KeyRead]) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        appends: KeyedAppends,
+        reads: Sequence[KeyRead],
+        known_of: Callable[[KeyRead], list[EncodedRecord]],
+    ) -> None:
+        """``known_of`` returns the first records of a read, if an earlier one has found them."""
         self._replica = replica
         self._queries: list[_Query] = []
         self._cold: list[_Query] = []
@@ -48,12 +57,16 @@ class ReadGroup:
         self._size_bytes = 0
         self._has_ended = False
         end_offset = replica.high_watermark.value
-        for number, (key, version, reverse, max_records, min_offset) in enumerate(reads):
-            limit = max_records if 0 < max_records <= _MAX_RECORDS else _MAX_RECORDS + 1
-            committed = range(min_offset, end_offset)
-            entries = appends.query(key, version, limit, committed, reverse=reverse)
+        for number, read in enumerate(reads):
+            known, version = known_of(read), read.version
+            if known:
+                _, _, _, last_version = known[-1]
+                version = last_version + 1
+            limit = min(read.max_records - len(known), _MAX_RECORDS + 1)
+            committed = range(read.min_offset, end_offset)
+            entries = appends.query(read.key, version, limit, committed, reverse=read.reverse)
             if entries is not None:
-                self._queries.append(_Query(number, entries, limit))
+                self._queries.append(_Query(number, entries, limit, known))
 
     async def pages(self) -> dict[int, RecordPage]:
         """The page of each read that is not omitted, by its number."""
@@ -97,11 +110,12 @@ class ReadGroup:
         page = PageReader(entries)
         for _ in range(_MAX_STEPS):
             is_complete = page.read_some(self._replica.log.records_at)
-            size_bytes = sum([len(encoded) for encoded, _, _, _ in page.records])
+            records = query.known + page.records
+            size_bytes = sum([len(encoded) for encoded, _, _, _ in records])
             if is_complete or size_bytes > _MAX_READ_BYTES:
                 break
             yield True
         # Records are also missing if compaction has just removed them.
         if len(page.records) == len(entries) and size_bytes <= _MAX_READ_BYTES:
-            self._pages[query.number] = RecordPage(page.records, len(entries) == query.limit)
+            self._pages[query.number] = RecordPage(records, len(entries) == query.limit)
             self._size_bytes += size_bytes
