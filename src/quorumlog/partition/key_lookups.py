@@ -170,16 +170,16 @@ class KeyLookups:
             self._appends.reset()
 
     async def _look_up(
-        self, draft: Draft, conditions: ExpectedVersions | None, append: ParsedAppend | None
+        self, draft: Draft, conditions: ExpectedVersions | None, parsed: ParsedAppend | None
     ) -> None:
-        """``append`` is None if it is too large for the event loop."""
+        """``parsed`` is None if the append is too large for the event loop."""
         outcome: PreparedBatch | Exception
         try:
-            if append is None:
+            if parsed is None:
                 parse = partial(_parse, draft, conditions)
                 append, names = await self._replica.reads.in_thread(parse, Work.BULK_WRITE)
             else:
-                names = append.names()
+                append, names = parsed, parsed.names()
             async with self.claim(names):
                 outcome = await self._check_claimed(append)
         except Exception as error:
