@@ -93,7 +93,9 @@ def plan(
     """The offsets to read in a first part of ``offsets``, by the condition that is rarest there. If
     more than one in ``cost`` records meets each, the part is to be scanned. Raises as ``find``."""
     limit = min(max(max_bytes // _RECORD_BYTES, _MIN_FOUND), _MAX_FOUND)
-    best, best_share, scan_end = None, 1 / cost, offsets.stop
+    best, best_share = None, 1 / cost
+    # The index may do better later: with a larger limit, or when it is rebuilt.
+    scan_end = min(offsets.stop, offsets.start + limit * cost)
     for selectors in search.conditions:
         found = find(selectors, offsets, limit)
         if found.offsets is None:

@@ -12,7 +12,7 @@ from quorumlog.cli.main import run
 from quorumlog.eventstore import Event, NewEvent, backward
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.store import DamagedIndex
+from quorumlog.log.key_index.store import DamagedIndex, Found
 from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionRunner
 
 pytestmark = pytest.mark.long
@@ -139,6 +139,7 @@ def test_other_filters_return_what_a_scan_does(store):
 
 def test_a_damaged_index_is_rebuilt_while_reads_scan(store, pages, monkeypatch):
     def damaged(*arguments, **named):
+        patch.undo()
         raise DamagedIndex("a wrong checksum")
 
     fill(store)
@@ -246,3 +247,14 @@ def test_the_command_line_filters_by_correlation_id(tmp_path, capsys):
         assert positions(*source) == [*range(1, COUNT, 199)]
         assert positions(*source, "order-1") == [1]
         assert positions(*source, "--type", "rare", "--type", "") == [200]
+
+
+def test_a_read_returns_to_an_index_that_could_not_help_at_first(store, pages, monkeypatch):
+    def find_later(index, selectors, offsets, limit):
+        return find(index, selectors, offsets, limit) if offsets.start else Found(offsets, None)
+
+    fill(store)
+    find = KeyIndex.find
+    monkeypatch.setattr(KeyIndex, "find", find_later)
+    assert len(list(store.read_all(types=["rare"]))) == 100
+    assert sum(pages) < 3000
