@@ -47,7 +47,11 @@ _START_TIMEOUT_S: Final = 60.0
 _POSTGRESQL_CONNECTIONS: Final = 16
 _POSTGRESQL_SETTINGS: Final = ("--shared_buffers=512MB", "--max_wal_size=4GB")
 _UMADB_THREADS: Final = 32
-_UMADB_SETTINGS: Final = ("--page-cache-max-mb=512", "--read-method=mmap", "--zero-fill-pages=false")
+_UMADB_SETTINGS: Final = (
+    "--page-cache-max-mb=512",
+    "--read-method=mmap",
+    "--zero-fill-pages=false",
+)
 
 
 @dataclass(frozen=True)

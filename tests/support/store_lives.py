@@ -1,0 +1,307 @@
+"""What happens to an event store on real files, as steps that a test takes in any order.
+
+The store is open before and after each step. A seed fixes the steps and the events, but not how far
+the background work has come.
+"""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from random import Random
+from unittest.mock import patch
+
+import quorumlog
+from examples.local_cluster import LocalCluster, Place, free_address
+from quorumlog.protocol.shared_directory import is_served
+from support import store_program
+from support.command_line import succeed
+from support.scanned_stores import DAY_MS, TOPIC, WAIT_S, ScannedStore, opened
+from support.waiting import wait_for
+from upgrade.release import RELEASE_0_6, environment_of
+
+_PROGRAM = (sys.executable, store_program.__file__)
+
+
+class Life:
+    STEPS = ("follow", "restart", "crash", "damage", "damage_in_use", "outdate", "scavenge", "trim")
+
+    def __init__(self, root, seed, *, compresses=False, encrypts=False):
+        self.root, self.rng = root, Random(seed)
+        self.data, self.journal = root / "data", root / "journal"
+        self.keys = str(root / "keys.toml") if encrypts else None
+        self.settings = {"compression": "zstd" if compresses else None, "keys": self.keys}
+        self._open = ExitStack()
+        self._earlier_files = []
+        if self.keys:
+            succeed([], "log", "new-key", self.keys)
+        self.prepare()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *error):
+        self.close()
+
+    def open(self, address=None):
+        opening = opened(address or self.address, **self.settings)
+        store, self.owner = self._open.enter_context(opening)
+        self.scanned = ScannedStore(store, self.owner, self.journal, self.rng)
+
+    def close(self):
+        self._open.close()
+
+    @contextmanager
+    def closed(self):
+        self.close()
+        self._earlier_files.append({path: path.read_bytes() for path in self.derived_files()})
+        yield
+        self.open()
+
+    def derived_files(self):
+        return sorted([*self.data.rglob("*.runs/*"), *self.data.rglob("*.positions")])
+
+    def work_elsewhere(self, release=None, *, scavenges=False, last_step=None):
+        """Let another process write and check. With ``last_step``, it is killed."""
+        arguments = {
+            "address": self.address,
+            "settings": self.settings,
+            "journal": str(self.journal),
+            "seed": self.rng.getrandbits(64),
+            "scavenges": scavenges,
+            "last_step": last_step,
+        }
+        command = [*_PROGRAM, "work", json.dumps(arguments)]
+        done = subprocess.run(command, env=os.environ | environment_of(release), check=False)
+        assert done.returncode == (-signal.SIGKILL if last_step else 0)
+
+    def work_with_0_6(self, *, scavenges=False):
+        """For a closed store."""
+        self.work_elsewhere(RELEASE_0_6, scavenges=scavenges)
+
+    def follow(self):
+        self.scanned.follow()
+
+    def restart(self):
+        with self.closed():
+            pass
+
+    def crash(self):
+        with self.closed():
+            scavenges = self.scanned.history.is_scavenged
+            self.work_elsewhere(scavenges=scavenges, last_step=self.rng.randint(1, 100))
+        self.scanned.continue_after_kill()
+
+    def convert(self):
+        """Release 0.6 leaves an index to convert, and outdates the files that it does not know.
+        Something else happens in the middle of the conversion."""
+        rng, history = self.rng, self.scanned.history
+        with conversion_held_at(rng.choice(history.rows).position):
+            with self.closed():
+                self.work_with_0_6(scavenges=history.is_scavenged)
+            self.scanned.write()
+            steps = [self.crash, self.damage, self.damage_in_use, self.trim]
+            # With object storage, scavenging waits for the conversion.
+            steps.append(self.upload if "upload" in self.STEPS else self.scavenge)
+            rng.choice(steps)()
+            self.scanned.check()
+        self.restart()
+
+    def damage(self):
+        with self.closed():
+            self._damage_files()
+
+    def damage_in_use(self):
+        """Other threads read while one of them finds the damage."""
+        store, seeds = self.scanned.store, [self.rng.random() for _ in range(3)]
+        readers = [ScannedStore(store, self.owner, self.journal, Random(seed)) for seed in seeds]
+        self._damage_files()
+        with ThreadPoolExecutor(len(readers)) as threads:
+            list(threads.map(ScannedStore.check, readers))
+
+    def _damage_files(self):
+        rng = Random(self.rng.random())  # the number of files must not change the later steps
+        harm, share = rng.choice([_flip, _flip, _zero, _cut, _delete]), rng.choice([0.3, 1])
+        for path in self.derived_files():
+            if rng.random() < share:
+                with suppress(FileNotFoundError), path.open("r+b") as file:
+                    harm(file, rng.randrange(path.stat().st_size or 1))
+
+    def outdate(self):
+        """Put back derived files of an earlier time, beside the present ones or instead."""
+        self.restart()
+        self.scanned.write()
+        rng = Random(self.rng.random())
+        with self.closed():
+            if rng.random() < 0.5:
+                for path in self.derived_files():
+                    path.unlink()
+            share = rng.choice([0.5, 1])
+            files = rng.choice(self._earlier_files[:-1])
+            _put_back({path: files[path] for path in files if rng.random() < share})
+
+    def roll_back(self):
+        """Return to a copy, and later get the derived files of the history that was given up."""
+        copy = self.root / "copy"
+        with self.closed():
+            shutil.copytree(self.data, copy)
+            journal = self.journal.read_bytes()
+        self.scanned.write()
+        self.scanned.check()
+        with self.closed():
+            given_up = self._earlier_files[-1]
+            shutil.rmtree(self.data)
+            copy.rename(self.data)
+            self.journal.write_bytes(journal)
+        self.scanned.write(self.rng.choice([0, 8, 16]))
+        with self.closed():
+            _put_back(given_up)
+
+    def scavenge(self):
+        self.scanned.scavenge()
+
+    def trim(self):
+        self.scanned.trim()
+
+    def node_settings(self):
+        return {"retention_interval_ms": 100, "keys": self.keys or "", "disk_reserve_bytes": 0}
+
+
+class BareLife(Life):
+    STEPS = (*Life.STEPS, "roll_back")
+
+    def prepare(self):
+        self.address = str(self.data)
+
+
+class DirectoryLife(Life):
+    STEPS = (*Life.STEPS, "roll_back", "share")
+
+    def prepare(self):
+        self.address = f"file:{self.data}?exclusive=1"
+        self.data.mkdir()
+        lines = [f"{name} = {value!r}\n" for name, value in self.node_settings().items()]
+        (self.data / "quorumlog.toml").write_text("".join(lines))
+
+    def close(self):
+        super().close()
+        wait_for("the end of a shared node", lambda: not is_served(str(self.data)), WAIT_S)
+
+    def share(self):
+        self.close()
+        self.open(f"file:{self.data}")
+
+
+class ClusterLife(Life):
+    STEPS = (*Life.STEPS, "upload", "upload", "recover")
+
+    def prepare(self):
+        self.bucket = self.root / "bucket"
+        self.bucket.mkdir()
+        settings = {**self.node_settings(), "object_storage": self.bucket}
+        environment = {f"QUORUMLOG_{name.upper()}": str(value) for name, value in settings.items()}
+        launcher = (*_PROGRAM, "serve")
+        places = [Place(free_address(), free_address(), launcher=launcher) for _ in range(3)]
+        self.cluster = LocalCluster(self.data, environment=environment, places=places)
+
+    @property
+    def address(self):
+        return f"quorumlog://{','.join(self.cluster.servers)}"
+
+    def open(self):
+        self._start_nodes()
+        super().open()
+
+    def work_with_0_6(self, *, scavenges=False):
+        self._start_nodes(RELEASE_0_6)
+        super().work_with_0_6(scavenges=scavenges)
+        self.close()
+
+    def _start_nodes(self, release=None):
+        self._open.callback(self.cluster.stop)
+        for node in self.cluster.nodes:
+            node.start(environment_of(release))
+        for node in self.cluster.nodes:
+            node.wait_serving(WAIT_S)
+
+    def leader(self):
+        def find():
+            leader = self.owner.describe_topic(TOPIC).partitions[0].leader
+            names = [node.name for node in self.owner.cluster_status().nodes if node.id == leader]
+            return next((node for node in self.cluster.nodes if node.name in names), None)
+
+        return wait_for("a leader", find, WAIT_S)
+
+    def crash(self):
+        """The index of a follower takes over."""
+        leader = self.leader()
+        self.scanned.append(150)
+        leader.kill()
+        if len(self.cluster.nodes) > 1:
+            self.scanned.write()
+        leader.start()
+        leader.wait_serving(WAIT_S)
+
+    def upload(self):
+        before = set(self.bucket.glob("*/*/*/*-*"))
+        self.scanned.append(300)
+        self.owner.alter_topic(TOPIC, config={"local_retention_ms": 100})
+        wait_for("an upload", lambda: set(self.bucket.glob("*/*/*/*-*")) - before, WAIT_S)
+        self.scanned.check()
+        self.owner.alter_topic(TOPIC, config={"local_retention_ms": DAY_MS})
+
+    def recover(self):
+        """One node continues alone, a billion positions later."""
+        if len(self.cluster.nodes) == 1:
+            return
+        survivor = self.rng.choice(self.cluster.nodes)
+        self.scanned.append()
+        [replica] = survivor.data.glob("groups/[1-9]*")
+
+        def has_all():
+            with quorumlog.follow(replica, keys=self.keys) as log:
+                return log.end_offset >= self.scanned.history.end
+
+        wait_for("the survivor's copy", has_all, WAIT_S)
+        with self.closed():
+            options = [f"--data-dir={survivor.data}", f"--object-storage={self.bucket}"]
+            options += [f"--keys={self.keys}"] if self.keys else []
+            succeed([], "cluster", "recover", "--yes", *options)
+            self.cluster.nodes = [survivor]
+        self.scanned.append()
+
+
+LIVES = {"bare": BareLife, "directory": DirectoryLife, "cluster": ClusterLife}
+
+
+def conversion_held_at(position):
+    """For the stores that are opened within this block."""
+    return patch.dict(os.environ, {store_program.HOLD: str(position)})
+
+
+def _put_back(files):
+    for path, content in files.items():
+        with suppress(FileNotFoundError):
+            path.write_bytes(content)
+
+
+def _flip(file, at):
+    for byte in os.pread(file.fileno(), 1, at):
+        os.pwrite(file.fileno(), bytes([byte ^ 1 << at % 8]), at)
+
+
+def _zero(file, at):
+    start = at - at % 512
+    os.pwrite(file.fileno(), bytes(len(os.pread(file.fileno(), 512, start))), start)
+
+
+def _cut(file, at):
+    file.truncate(at)
+
+
+def _delete(file, at):
+    os.unlink(file.name)
