@@ -63,7 +63,6 @@ from quorumlog.protocol.names import (
     topic_of_table,
 )
 from quorumlog.protocol.releases import EVENT_TIME_IN_TRANSACTION
-from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
 from quorumlog.quoting import command_line
@@ -246,6 +245,8 @@ class TableService:
         )
         response.ClearField("epoch")
         if doubt.exists and not doubt.is_fenced:
+            from quorumlog.protocol.table_results import is_refusal
+
             # An earlier attempt may still arrive and succeed, so a refusal is not final.
             for command, result in zip(request.commands, response.results, strict=True):
                 if is_refusal(command, result):

@@ -22,7 +22,6 @@ from quorumlog.replication.catch_up.messages import (
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.recovery import Recovery
-from quorumlog.replication.catch_up.rejoin import Rejoin
 from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
@@ -76,9 +75,13 @@ class CatchUp:
         self._marker_removal: asyncio.Future[None] | None = None
         self._closed = False
         self._sender = StateSender(replica.group, replica.state_for_peer, self._send_chunk)
-        self._recovery: Recovery | Rejoin
         if removed_at is not None:
-            self._recovery = Rejoin(node_id, replica, removed_at, self._on_recovered)
+            # Imported here, because a lone node is never removed.
+            from quorumlog.replication.catch_up.rejoin import Rejoin
+
+            self._recovery: Recovery | Rejoin = Rejoin(
+                node_id, replica, removed_at, self._on_recovered
+            )
         else:
             self._recovery = Recovery(
                 node_id,

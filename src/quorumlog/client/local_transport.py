@@ -19,7 +19,6 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.direct_calls import DirectSocket, Outcome
 from quorumlog.client.transport import AddressedConnector, MessageT, Peeked, PeekKey, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
@@ -37,6 +36,7 @@ from quorumlog.runtime.calling_thread import (
 from quorumlog.runtime.log_relay import guard_handlers
 
 if TYPE_CHECKING:
+    from quorumlog.client.direct_calls import DirectSocket, Outcome
     from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
@@ -152,7 +152,7 @@ class HandedCall:
         self._outcome: Outcome = None
         self._ended = Latch()
 
-    def run(self, timeout_s: float) -> Outcome:
+    def run(self, timeout_s: float) -> "Outcome":
         """Runs in the calling thread. The other methods run in the event loop."""
         guard_handlers()
         loop = self._link.loop
@@ -186,7 +186,7 @@ class HandedCall:
     def done(self) -> bool:
         return self._ended.is_set
 
-    def set_result(self, outcome: Outcome, /) -> None:
+    def set_result(self, outcome: "Outcome", /) -> None:
         self._outcome = outcome
         self._ended.set()
 
@@ -204,7 +204,7 @@ class LocalConnector(AddressedConnector):
 
     has_direct_calls = True
 
-    def __init__(self, address: str, attach: _Attach, socket: DirectSocket | None = None) -> None:
+    def __init__(self, address: str, attach: _Attach, socket: "DirectSocket | None" = None) -> None:
         self.address = address
         self._socket = socket
         self._attach: _Attach | None = attach
@@ -242,7 +242,7 @@ class LocalConnector(AddressedConnector):
         link = self._link
         return None if link is None or link.peek_key is None else link.peek_key(request)
 
-    def _call_directly(self, call: int, payload: bytes, timeout_s: float) -> Outcome:
+    def _call_directly(self, call: int, payload: bytes, timeout_s: float) -> "Outcome":
         link = self._link
         try:
             if self._socket is not None:

@@ -25,7 +25,6 @@ from weakref import WeakValueDictionary
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.threads import to_thread
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import VersionedRecord
 
@@ -104,6 +103,9 @@ class TaskCalls:
         return page
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
+        # Imported here, because synchronous programs do not need it.
+        from quorumlog.runtime.threads import to_thread
+
         return await to_thread(function, *arguments)
 
     async def sleep(self, delay_s: float) -> None:
