@@ -21,6 +21,7 @@ from quorumlog.log.segments.paths import (
     first_index_of,
     first_index_of_index,
     index_path_of,
+    is_key_index_name,
     is_positions_name,
     is_remade_name,
     is_times_name,
@@ -208,7 +209,7 @@ def _sort_in(
         if not is_open:
             found = "a temporary file that a crash left: it is removed, or written again"
             inventory.findings.append(_note(Flaw.UNFINISHED, path, "nothing", found))
-    elif name not in _KNOWN and not name.startswith(QUARANTINE_PREFIX):
+    elif not (name in _KNOWN or name.startswith(QUARANTINE_PREFIX) or is_key_index_name(name)):
         inventory.findings.append(_note(Flaw.UNKNOWN_FILE, path, "a file of the log", "another"))
 
 

@@ -1,16 +1,12 @@
-"""The files of one key index: the directory of its runs, or the SQLite file of earlier releases."""
+"""The files of one key index: its runs, or the SQLite file of earlier releases."""
 
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Final
 
 from quorumlog.log.key_index.store import Conversion, KeyStore
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.log.segments.paths import KEY_RUNS_SUFFIX, SQLITE_SUFFIX
+from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name
 from quorumlog.ports import Disk
-
-_STAMP_NAME: Final = "converted-from"
-"""In the directory of an unfinished conversion: the size and the time of the closed SQLite file."""
 
 
 def open_sqlite(path: str) -> KeyStore:
@@ -21,18 +17,28 @@ def open_sqlite(path: str) -> KeyStore:
 
 
 class IndexFiles:
-    """The index with the path ``name``, without a suffix, in the data directory ``root``. All
-    methods block, and raise OSError."""
+    """The index of the embedded log in ``root``. With a ``stem``, the one of that path in the data
+    directory ``root``. All methods block, and raise OSError.
 
-    def __init__(self, disk: Disk, root: str, name: str) -> None:
+    Attributes:
+        runs: their directory. An embedded log has none for them, so it can be copied file by file.
+    """
+
+    def __init__(self, disk: Disk, root: str, stem: str = "") -> None:
         self._disk = disk
         self._root = root
-        self.runs = f"{root}/{name}{KEY_RUNS_SUFFIX}"
-        self.sqlite = f"{root}/{name}{SQLITE_SUFFIX}"
-        self._stamp_path = f"{self.runs}/{_STAMP_NAME}"
+        self.runs = f"{root}/{stem}.runs" if stem else root
+        self.sqlite = f"{root}/{stem}.sqlite" if stem else f"{root}/{KEY_INDEX_NAME}"
+        self._stamp_path = f"{self.runs}/{CONVERSION_NAME}"
 
     def exists(self) -> bool:
-        return self._disk.exists(self.runs) or self._disk.exists(self.sqlite)
+        return self._disk.exists(self.sqlite) or bool(self._run_names())
+
+    def _run_names(self) -> list[str]:
+        try:
+            return list(filter(is_run_name, self._disk.list_directory(self.runs)))
+        except FileNotFoundError:
+            return []
 
     def open(self, open_old: Callable[[str], KeyStore] = open_sqlite) -> KeyStore | Conversion:
         """Also raises DamagedIndex and StorageError."""
@@ -72,14 +78,14 @@ class IndexFiles:
 
     def remove(self) -> None:
         self._remove_sqlite()
-        if self._disk.exists(self.runs):
+        for name in self._run_names():
+            self._disk.remove(f"{self.runs}/{name}")
+        if self.runs != self._root and self._disk.exists(self.runs):
             self._disk.remove_directory(self.runs)
 
     def size_bytes(self) -> int:
-        paths, size_bytes = [self.sqlite], 0
-        with suppress(FileNotFoundError):
-            paths += [f"{self.runs}/{name}" for name in self._disk.list_directory(self.runs)]
-        for path in paths:
+        size_bytes = 0
+        for path in (self.sqlite, *(f"{self.runs}/{name}" for name in self._run_names())):
             with suppress(FileNotFoundError):
                 size_bytes += self._disk.file_stamps([path])[0]
         return size_bytes
@@ -94,7 +100,7 @@ class IndexFiles:
             for suffix in ("", "-wal"):
                 with suppress(FileNotFoundError):
                     shutil.copyfile(self.sqlite + suffix, target.sqlite + suffix)
-        elif self._disk.exists(self.runs):
+        elif names := self._run_names():
             target._disk.make_directory(target.runs)
-            for name in self._disk.list_directory(self.runs):
+            for name in names:
                 shutil.copyfile(f"{self.runs}/{name}", f"{target.runs}/{name}")

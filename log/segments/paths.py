@@ -17,11 +17,11 @@ LIST_NAME: Final = "segments.list"
 LOCK_NAME: Final = "lock"
 """The owner of the log, see :mod:`quorumlog.log.ownership`."""
 
-KEY_INDEX_STEM: Final = "keys"
-KEY_RUNS_SUFFIX: Final = ".runs"
-SQLITE_SUFFIX: Final = ".sqlite"
-KEY_INDEX_NAMES: Final = (KEY_INDEX_STEM + KEY_RUNS_SUFFIX, KEY_INDEX_STEM + SQLITE_SUFFIX)
-"""The key index of an embedded log, see :mod:`quorumlog.log.key_index.files`."""
+KEY_INDEX_NAME: Final = "keys.sqlite"
+"""The key index of an embedded log up to release 0.6, see :mod:`quorumlog.log.key_index.files`."""
+CONVERSION_NAME: Final = "keys.converted-from"
+"""During an unfinished conversion: the size and the time of the closed SQLite file."""
+UNFINISHED_RUN_SUFFIX: Final = ".new"
 
 AGGREGATES_NAME: Final = "aggregates"
 """The snapshots of an embedded event store, see :mod:`quorumlog.eventstore.aggregates.files`."""
@@ -45,6 +45,30 @@ def parent_of(path: str) -> str:
 def name_of(path: str) -> str:
     """The last part of ``path``."""
     return path.rpartition("/")[2]
+
+
+def run_name(flushes: range) -> str:
+    """The name of a run of a key index."""
+    return f"keys-{flushes.start}-{flushes.stop}.run"
+
+
+def flushes_of(name: str) -> range | None:
+    """The inverse of :func:`run_name`. None: it is another name."""
+    start, _, stop = name.removeprefix("keys-").removesuffix(".run").partition("-")
+    if not (start.isdecimal() and stop.isdecimal()):
+        return None
+    flushes = range(int(start), int(stop))
+    return flushes if flushes and run_name(flushes) == name else None
+
+
+def is_run_name(name: str) -> bool:
+    """Whether it is a run of a key index, finished or not."""
+    return flushes_of(name.removesuffix(UNFINISHED_RUN_SUFFIX)) is not None
+
+
+def is_key_index_name(name: str) -> bool:
+    """Whether it is a file of the key index of an embedded log, of any release."""
+    return is_run_name(name) or name == CONVERSION_NAME or name.startswith(KEY_INDEX_NAME)
 
 
 def segment_name(first_index: int) -> str:

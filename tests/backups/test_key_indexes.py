@@ -141,7 +141,7 @@ def test_a_copy_succeeds_without_space_for_its_index(data, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(RunKeyStore, "write", refuse)
         by_node_backup(data, copy)
-    assert not list((copy / "key-indexes").iterdir())
+    assert not list(copy.glob("key-indexes/*"))
     with connect(copy) as client:
         assert len(client.event_store("shop").load("order-7")) == 3
 
@@ -151,7 +151,7 @@ def test_a_restored_embedded_log_has_its_index(tmp_path):
         fill(store)
     quorumlog.backup(tmp_path / "log", tmp_path / "backup")
     quorumlog.restore(tmp_path / "backup", tmp_path / "copy")
-    assert entries_in(tmp_path / "copy/keys.runs") == EVENTS
+    assert entries_in(tmp_path / "copy") == EVENTS
     with quorumlog.open_event_store(tmp_path / "copy") as store:
         assert len(store.load("order-7")) == 3
 

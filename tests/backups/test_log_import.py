@@ -78,7 +78,7 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
     for segment in data.glob("*.log"):
         copy = (tmp_path / "0/groups/1" / segment.name).read_bytes()
         assert copy[DATA_START:] == segment.read_bytes()[DATA_START:]
-    assert entries_in(tmp_path / "0/key-indexes/1.runs") == entries_in(data / "keys.runs") > 0
+    assert entries_in(tmp_path / "0/key-indexes/1.runs") == entries_in(data) > 0
 
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(Node(config_in(tmp_path / "0")))]

@@ -110,7 +110,7 @@ def test_a_store_behaves_as_its_model(
         if number % 40 == 39:
             store.close()
             if model.rng.random() < 0.5:
-                for file in tmp_path.glob("keys.runs/*"):
+                for file in tmp_path.glob("keys-*.run"):
                     file.unlink()
             store = open_store(tmp_path, fsync="never", segment_bytes=2048)
             subscription = store.subscribe(len(followed))

@@ -175,7 +175,7 @@ def test_truncated_events_are_gone_from_their_stream(
     assert data_of(store.load("a")) == [5]
     store.append("a", event(6), expected=5)
     store.close()
-    for index in tmp_path.glob("keys.runs/*"):
+    for index in tmp_path.glob("keys-*.run"):
         index.unlink()
     store = open_store(tmp_path)
     assert data_of(store.load("a")) == [5, 6]

@@ -255,13 +255,13 @@ def _runs() -> list[bytes]:
     store = _run_store(disk)
     store.write(Changes([(b"a", each) for each in _ENTRIES]), Covered(Index(1), b"id"))
     store.close()
-    return [disk.content("data/0-1.run")]
+    return [disk.content("data/keys-0-1.run")]
 
 
 def _check_run(data: bytes) -> None:
     disk = SimDisk(Random(1))
     store = _run_store(disk)
-    disk.open("data/0-1.run", create=True).write_at(0, [data])
+    disk.open("data/keys-0-1.run", create=True).write_at(0, [data])
     store.open(None)
     expect(store.entries(b"a", 0, 0, 1000, reverse=False) == _ENTRIES, "a run has all its entries")
 

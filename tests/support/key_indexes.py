@@ -22,6 +22,6 @@ def entries_in(path: Path) -> int:
         return sum(len(store.entries(key, 0, 0, MANY, reverse=False)) for key in keys)
 
 
-def contents_of(directory: Path) -> dict[Path, bytes]:
-    paths = (path for path in directory.rglob("*") if path.is_file())
+def contents_of(directory: Path, pattern: str = "*") -> dict[Path, bytes]:
+    paths = (path for path in directory.rglob(pattern) if path.is_file())
     return {path.relative_to(directory): path.read_bytes() for path in paths}

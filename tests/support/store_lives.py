@@ -63,7 +63,11 @@ class Life:
         self.open()
 
     def derived_files(self):
-        return sorted([*self.data.rglob("*.runs/*"), *self.data.rglob("*.positions")])
+        return sorted(
+            path
+            for each in ("keys-*.run*", "keys.converted-from", "*.positions")
+            for path in self.data.rglob(each)
+        )
 
     def work_elsewhere(self, release=None, *, scavenges=False, last_step=None):
         """Let another process write and check. With ``last_step``, it is killed."""

@@ -43,7 +43,7 @@ IGNORED_BY_RELEASE_0_6: set[str] = set()
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""
 
-DERIVED_FILES = {r'magic b"QLX\x01"'}
+DERIVED_FILES = {r'magic b"QLR\x01"', r'magic b"QLX\x01"'}
 """Release 0.6 never opens these, and they count only for the batches that they were made from."""
 
 NEEDS_LEVEL_0_7: set[str] = set()

@@ -19,14 +19,12 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.segments.cipher import NONCE_BYTES, TAG_BYTES, check_library
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.log.segments.paths import name_of, parent_of
+from quorumlog.log.segments.paths import UNFINISHED_RUN_SUFFIX, name_of, parent_of
 from quorumlog.log.segments.segment_header import SALT_BYTES
 from quorumlog.ports import Disk, File
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
-
-UNFINISHED_SUFFIX: Final = ".new"
 
 _MAGIC: Final = b"QLR\x01" + sys.byteorder[:1].encode()
 """Numbers in blocks have the byte order of the machine, so that they are used without decoding."""
@@ -169,7 +167,7 @@ class BlockWriter:
         self._check = _check_of(path, header, key_name, keys)
         self._unwritten = [header]
         self._written_bytes = self._synced_bytes = 0
-        self._file = disk.open(path + UNFINISHED_SUFFIX, create=True)
+        self._file = disk.open(path + UNFINISHED_RUN_SUFFIX, create=True)
 
     def add(self, data: bytes) -> None:
         stored = self._check.seal(data, self.position)
@@ -189,11 +187,11 @@ class BlockWriter:
         self._file.write_at(self._written_bytes, [*self._unwritten, trailer])
         self._file.truncate(self.position + len(trailer))  # a failed attempt may have left more
         self._file.sync()
-        self._disk.rename(self._path + UNFINISHED_SUFFIX, self._path)
+        self._disk.rename(self._path + UNFINISHED_RUN_SUFFIX, self._path)
         self._disk.sync_directory(parent_of(self._path))
 
     def close(self) -> None:
         """Removes the file unless it is finished."""
         with IgnoredOSErrors():
             self._file.close()
-            self._disk.remove(self._path + UNFINISHED_SUFFIX)
+            self._disk.remove(self._path + UNFINISHED_RUN_SUFFIX)

@@ -3,15 +3,14 @@
 A *flush* writes the memory as a new run. The log is the journal: after a crash, the index reads the
 batches after its last run again. A *merge* replaces consecutive runs by one.
 
-A run's file is named after the flushes that it has, such as ``0-16.run`` and ``16-17.run``. It is
-durable before its inputs are removed. So the directory needs no list of its files: the longest runs
-that follow each other from 0 on are the index.
+A run's file is named after the flushes that it has, such as ``keys-0-16.run``. It is durable before
+its inputs are removed. So no list of the files is needed: the longest runs that follow each other
+from 0 on are the index.
 
 Readers take no lock. They use a :class:`View`, and begin again if a merge has closed its files.
 """
 
 import errno
-import re
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -23,7 +22,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.key_index.runs import rows
 from quorumlog.log.key_index.runs.blocks import (
-    UNFINISHED_SUFFIX,
     BlockReader,
     BlockWriter,
     key_for_new_files,
@@ -38,6 +36,7 @@ from quorumlog.log.segments.disk_errors import (
     is_interruption,
     shortage_of,
 )
+from quorumlog.log.segments.paths import flushes_of, is_run_name, run_name
 from quorumlog.ports import Disk
 
 if TYPE_CHECKING:
@@ -65,7 +64,6 @@ _SORT_NAMES: Final = 2048
 
 _STATE: Final = b""
 """The name of the state in memory. It is a row there, so that it changes together with the rest."""
-_RUN_NAME: Final = re.compile(r"([0-9]+)-([0-9]+)\.run")
 
 
 class Memory:
@@ -135,8 +133,8 @@ class _Merge(NamedTuple):
 
 
 class Layers:
-    """The owner of the directory ``path``, which it creates as long as ``root`` exists. Any thread
-    may call it. Methods block, and raise DamagedIndex and StorageError."""
+    """The owner of the runs in the directory ``path``, which it creates as long as ``root`` exists.
+    Any thread may call it. Methods block, and raise DamagedIndex and StorageError."""
 
     def __init__(self, disk: Disk, root: str, path: str) -> None:
         self.view = View((), Memory(b""))
@@ -144,7 +142,7 @@ class Layers:
         self._root = root
         self._path = path
         self._keys: KeyRing | None = None
-        self._is_closed = False
+        self._is_loaded = self._is_closed = False
         self._merges: list[_Merge] = []
         """Newer runs are merged first, so that they do not pile up behind a long merge."""
         self._merging = Lock()
@@ -157,9 +155,7 @@ class Layers:
         runs: list[Run] = []
         state = b""
         with self._errors():
-            names = self._file_names()
-            matches = filter(None, map(_RUN_NAME.fullmatch, names))
-            stored = [range(int(each[1]), int(each[2])) for each in matches]
+            stored = filter(None, map(flushes_of, self._file_names()))
             for flushes in sorted(stored, key=lambda each: (each.start, -each.stop)):
                 if flushes.stop > _next_flush(runs):
                     run = self._open_run(flushes)
@@ -168,8 +164,8 @@ class Layers:
                     runs.append(run)
                     state = run.state
         self._show(View(tuple(runs), Memory(state)))
-        with IgnoredOSErrors():  # the index is read on a full disk too
-            self._make_directory()
+        self._is_loaded = True
+        with IgnoredOSErrors():
             self._remove_files_except(runs)
 
     def read(self, query: Callable[[View], T]) -> T:
@@ -208,7 +204,8 @@ class Layers:
         """Make all rows durable."""
         with self._changing, self._errors():
             runs, memory = self.view
-            if self._is_closed or not memory.size_bytes:
+            # Even an empty index gets a file, by which an import tells that the log has one.
+            if self._is_closed or not (memory.size_bytes or (self._is_loaded and not runs)):
                 return
             small = [run for run in self._unmerged()[-1:] if _size([run]) < SMALL_RUN_BYTES]
             kept = runs[: len(runs) - len(small)]
@@ -327,7 +324,7 @@ class Layers:
                 run.blocks.keep_open()
 
     def _path_of(self, flushes: range) -> str:
-        return f"{self._path}/{flushes.start}-{flushes.stop}.run"
+        return f"{self._path}/{run_name(flushes)}"
 
     def _open_run(self, flushes: range) -> Run:
         return Run(BlockReader(self._disk, self._path_of(flushes), self._keys), flushes)
@@ -338,7 +335,7 @@ class Layers:
 
     def _file_names(self) -> list[str]:
         names = self._disk.list_directory(self._path) if self._disk.exists(self._path) else []
-        return [name for name in names if _RUN_NAME.fullmatch(name.removesuffix(UNFINISHED_SUFFIX))]
+        return list(filter(is_run_name, names))
 
     def _remove(self, runs: Iterable[Run]) -> None:
         for run in runs:
@@ -358,13 +355,13 @@ class Layers:
         except OSError as error:
             if is_interruption(error):
                 raise
-            problem = f"the key index {self._path} cannot be used"
+            problem = f"the key index in {self._path} cannot be used"
             if is_full(error):
                 raise DiskFull(f"{problem}: {shortage_of(error)}") from error
             raise StorageError(f"{problem}: {error}") from error
 
     def _closed(self) -> StorageError:
-        return StorageError(f"the key index {self._path} is closed")
+        return StorageError(f"the key index in {self._path} is closed")
 
 
 def _next_flush(runs: Sequence[Run]) -> int:

@@ -57,8 +57,8 @@ _NUMBER: Final = Struct("=Q")
 
 
 class RunKeyStore:
-    """A :class:`~quorumlog.log.key_index.store.KeyStore`, which documents the methods. It is the
-    directory ``path``, somewhere in the data directory ``root``."""
+    """A :class:`~quorumlog.log.key_index.store.KeyStore`, which documents the methods. Its files
+    are in the directory ``path``, which is the data directory ``root`` or below it."""
 
     def __init__(self, disk: Disk, root: str, path: str) -> None:
         self._layers = Layers(disk, root, path)

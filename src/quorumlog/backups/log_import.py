@@ -42,7 +42,7 @@ from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.mark import MarkPages
-from quorumlog.log.segments.paths import KEY_INDEX_STEM, LOCK_NAME, first_indexes_of, segment_name
+from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.snapshot import Contents
@@ -250,7 +250,7 @@ class _Import:
             check_keys(disk, source, self._keys)
             if self._keys is not None:
                 self._keys.adopt(disk, path)
-            index = IndexFiles(disk, source, KEY_INDEX_STEM)
+            index = IndexFiles(disk, source)
             with closing(self._open(path)) as log:
                 is_foreign = any(_is_of_a_cluster(log, it) for it in log.headers(log.start_index))
                 # Backups of a log do not contain its index.

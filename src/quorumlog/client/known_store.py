@@ -25,7 +25,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from quorumlog.errors import DirectoryChanged, UnusableDirectory
-from quorumlog.log.segments.paths import KEY_INDEX_NAMES
+from quorumlog.log.segments.paths import is_key_index_name
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.runs import Run, includes, read_runs
 from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
@@ -106,7 +106,7 @@ class KnownStore:
                 "databases or other files: choose another path"
             )
         elif self.mode != "rwc" and not _has_store(path):
-            if any(os.path.exists(f"{path}/{name}") for name in KEY_INDEX_NAMES):
+            if os.access(path, os.R_OK) and any(map(is_key_index_name, os.listdir(path))):
                 raise UnusableDirectory(
                     f"{path} is a log of quorumlog.open or open_event_store, and has no topics: "
                     "`quorumlog log dump` prints it, and `quorumlog import` makes a topic of it"

@@ -28,7 +28,6 @@ from quorumlog.log.key_index.building import build_key_index, has_versions
 from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import node_of, node_through_links
-from quorumlog.log.segments.paths import KEY_INDEX_STEM
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path, real_path
 
 
@@ -143,7 +142,7 @@ def _complete(target: str, directory: str, copied: CopiedLog, backup_ms: int) ->
         if not has_table:
             with suppress(QuorumlogError):  # a copy needs no codec or key for its records
                 if has_versions(log):
-                    build_key_index(log, IndexFiles(SystemDisk(), directory, KEY_INDEX_STEM))
+                    build_key_index(log, IndexFiles(SystemDisk(), directory))
             return copied
         skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
         # The batches that skip the revisions must count as committed.

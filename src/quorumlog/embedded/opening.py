@@ -13,7 +13,6 @@ from quorumlog.errors import StorageError
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.log.segments.disk_errors import is_interruption
-from quorumlog.log.segments.paths import KEY_INDEX_STEM
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import (
     PathArgument,
@@ -146,7 +145,7 @@ def _open_key_store(disk: Disk, directory: str) -> "KeyStore | Conversion":
     from quorumlog.log.key_index.store import DamagedIndex
 
     try:
-        return IndexFiles(disk, directory, KEY_INDEX_STEM).open()
+        return IndexFiles(disk, directory).open()
     except (DamagedIndex, OSError) as error:
         if isinstance(error, OSError) and is_interruption(error):
             raise

@@ -42,7 +42,9 @@ from support.key_indexes import entries_in, opened
 ID = "quorumlog-id"
 
 
-KEY_INDEX_NAME = "keys.runs"
+def run_in(path: Path) -> Path:
+    (run,) = path.glob("keys-*.run")
+    return run
 
 
 @pytest.fixture(params=["memory", "sqlite", "runs"])
@@ -349,8 +351,7 @@ def test_a_damaged_index_is_built_again(damage: Callable[[Path], None], tmp_path
         for number in range(300):
             log.append_keyed([(b"%d" % (number % 100), b"v")])
         assert versions(log, b"7") == [0, 1, 2]
-    (run,) = (tmp_path / KEY_INDEX_NAME).iterdir()
-    damage(run)
+    damage(run_in(tmp_path))
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert log.append_keyed([(b"7", b"v")], expected={b"7": 2}).versions == (3,)
         assert versions(log, b"7") == [0, 1, 2, 3]
@@ -374,8 +375,8 @@ def test_the_index_of_another_log_is_not_used(tmp_path: Path) -> None:
         with quorumlog.open(tmp_path / name, key_index=True) as log:
             log.append_keyed([(b"a", b"%d" % number) for number in range(count)])
             assert len(versions(log, b"a")) == count
-    shutil.rmtree(tmp_path / "two" / KEY_INDEX_NAME)
-    (tmp_path / "one" / KEY_INDEX_NAME).replace(tmp_path / "two" / KEY_INDEX_NAME)
+    run_in(tmp_path / "two").unlink()
+    shutil.copy(run_in(tmp_path / "one"), tmp_path / "two")
     with quorumlog.open(tmp_path / "two", key_index=True) as log:
         assert versions(log, b"a") == [0, 1, 2]
 
@@ -390,7 +391,7 @@ def test_versions_survive_compaction_and_a_new_index(tmp_path: Path) -> None:
         before = versions(log, b"a")
         assert before[-1] == 59
         assert len(before) < 5
-    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
+    run_in(tmp_path).unlink()
     with quorumlog.open(tmp_path, **settings) as log:  # type: ignore[arg-type]
         assert versions(log, b"a") == before
         assert log.append_keyed([(b"a", b"")], expected={b"a": 59}).versions == (60,)
@@ -403,7 +404,7 @@ def test_versions_survive_the_deletion_of_older_records(tmp_path: Path) -> None:
         log.append_keyed([(b"b", b"x")])
         log.delete_before(30)
         assert versions(log, b"a") == list(range(30, 40))
-    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
+    run_in(tmp_path).unlink()
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == list(range(30, 40))
         log.delete_before(40)
@@ -583,7 +584,7 @@ def test_a_truncated_key_keeps_its_newest_record_and_its_versions(tmp_path: Path
         log.truncate_key(b"a", 99)
         assert versions(log, b"a") == [5]
         assert len(list(log.read())) == 6
-    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
+    run_in(tmp_path).unlink()
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == [5]
         assert log.append_keyed([(b"a", b"")], expected={b"a": 5}).versions == (6,)
@@ -600,7 +601,7 @@ def test_a_truncation_ends_where_the_versions_begin_again(is_open: bool, tmp_pat
         log.delete_before(7)
         log.append_keyed([(b"a", b"new"), (b"a", b"newer")])
         assert versions(log, b"a") == [0, 1]
-    shutil.rmtree(tmp_path / KEY_INDEX_NAME)
+    run_in(tmp_path).unlink()
     with quorumlog.open(tmp_path, key_index=True) as log:
         assert versions(log, b"a") == [0, 1]
 
@@ -691,7 +692,7 @@ def test_the_index_frees_the_space_of_deleted_records(
         log.delete_before(90)
         log.append_keyed([(b"new", b"")])
         assert len(list(log.list_keys())) == 11
-    assert entries_in(tmp_path / KEY_INDEX_NAME) == 11
+    assert entries_in(tmp_path) == 11
 
 
 def test_versions_of_a_client_are_refused_and_ignored_if_they_do_not_fit(tmp_path: Path) -> None:
@@ -717,7 +718,7 @@ def test_the_index_of_an_embedded_log_forgets_what_compaction_removes(tmp_path: 
         log.housekeep()
         log.housekeep()
         assert log.append_keyed([(b"a", b"w"), (b"b", b"w")]).versions == (20, 0)
-    with closing(opened(tmp_path / KEY_INDEX_NAME)) as index:
+    with closing(opened(tmp_path)) as index:
         assert index.entries(b"a", 0, 0, 1, reverse=False)[0].version == 19
         assert [each for each in range(20) if index.offset_of(b"%d" % each) is not None] == [19]
 

@@ -61,12 +61,12 @@ def test_a_closed_index_is_not_taken_for_a_damaged_one(open_store):
 
 def test_an_embedded_log_is_read_by_key_on_a_full_disk(tmp_path):
     disk = tmp_path / "disk"
-    index = disk / "log" / "keys.runs"
+    index = disk / "log"
     with mounted(disk, 16):
         with quorumlog.open(disk / "log", key_index=True) as log:
             log.append_batch([RecordData(b"old", b"%d" % each) for each in range(5000)])
             assert log.newest(b"0").value == b"old"
-        stored = contents_of(index)
+        stored = contents_of(index, "*.run")
 
         with quorumlog.open(disk / "log", key_index=True) as log:
             log.append(b"allocates space", key=b"0")
@@ -74,11 +74,11 @@ def test_an_embedded_log_is_read_by_key_on_a_full_disk(tmp_path):
                 log.append(b"new", key=b"1")
                 log._keyed._advance_quietly()
                 assert [log.newest(key).value for key in (b"1", b"2")] == [b"new", b"old"]
-                assert contents_of(index) == stored
+                assert contents_of(index, "*.run") == stored
 
         with filled(disk), quorumlog.open(disk / "log", key_index=True) as log:
             assert [log.newest(key).value for key in (b"1", b"2")] == [b"new", b"old"]
-            assert contents_of(index).items() >= stored.items()
+            assert contents_of(index, "*.run").items() >= stored.items()
 
 
 @pytest.mark.slow

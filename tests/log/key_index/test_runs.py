@@ -44,7 +44,7 @@ def tiny(monkeypatch):
 
 def new_disk(seed=1):
     disk = SimDisk(Random(seed))
-    disk.make_directory("data")
+    disk.make_directory(PATH)
     return disk
 
 
@@ -223,7 +223,7 @@ def with_several_runs(keys=None):
 def test_damage_is_found_or_changes_no_answer(is_encrypted, tiny):
     keys = KeyRing.generate("one") if is_encrypted else None
     disk, store = with_several_runs(keys)
-    expected, path, found = everything(store), f"{PATH}/0-1.run", 0
+    expected, path, found = everything(store), f"{PATH}/keys-0-1.run", 0
     for position in range(0, len(disk.content(path)), 3):
         disk.flip_bit(path, position, position % 8)
         try:
@@ -236,13 +236,13 @@ def test_damage_is_found_or_changes_no_answer(is_encrypted, tiny):
 
 def test_a_missing_run_or_one_of_another_index_is_damage(tiny):
     disk, _ = with_several_runs()
-    disk.remove(f"{PATH}/0-1.run")
+    disk.remove(f"{PATH}/keys-0-1.run")
     with pytest.raises(DamagedIndex, match="is missing"):
         opened(disk)
     other = RunKeyStore(disk, "data", "data/other")
     Writer(2).write(other)
     other.close()
-    disk.rename("data/other/0-1.run", f"{PATH}/0-1.run")
+    disk.rename("data/other/keys-0-1.run", f"{PATH}/keys-0-1.run")
     with pytest.raises(DamagedIndex, match="is missing"):
         opened(disk)
 
