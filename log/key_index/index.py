@@ -590,8 +590,10 @@ class KeyIndex:
 
     def discard(self, error: DamagedIndex) -> None:
         """Clear the store after a query has raised ``error``. Then call :meth:`advance`."""
+        discards = self.discards
         with self._advancing:
-            self._discard(str(error))
+            if discards == self.discards:  # or another thread has found the same damage
+                self._discard(str(error))
 
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""

@@ -115,3 +115,22 @@ def test_a_call_is_repeated_if_another_thread_discards_the_index(query, tmp_path
         monkeypatch.setattr(RunKeyStore, query, discard_first)
         assert log.append_keyed([(b"a", b"2")]).versions == (1,)
         assert [record.version for record in log.read_key(b"a")] == [0, 1]
+
+
+def test_threads_that_find_the_same_damage_cause_one_rebuild(tmp_path):
+    class BusyLock:
+        """While the first caller waits for it, another one discards the index."""
+
+        def __enter__(self):
+            index._advancing = lock
+            index.discard(DamagedIndex("a wrong checksum"))
+
+        def __exit__(self, *error):
+            pass
+
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        log._keyed.stop()
+        index = log._keyed._index
+        lock, index._advancing = index._advancing, BusyLock()
+        index.discard(DamagedIndex("a wrong checksum"))
+        assert index.discards == 1
