@@ -4,11 +4,14 @@ import asyncio
 from contextlib import contextmanager
 from functools import partial
 
+import grpc
 import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
+from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
+from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
 from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, source_of
 
 
@@ -111,3 +114,16 @@ async def test_concurrent_loads_share_calls_only_while_the_node_can(tmp_path, ol
                 loaded = await asyncio.gather(*(store.load(name) for name, _ in events))
                 assert [event.data for each in loaded for event in each] == [*range(40)]
                 assert bool(client._keyed_calls._older_leaders) == (release is not None)
+
+
+@pytest.mark.slow
+async def test_a_filter_by_correlation_id_is_never_ignored_with_a_node_of_release_0_6(tmp_path):
+    listen = free_address()
+    with _running(tmp_path, listen, free_address(), RELEASE_0_6):
+        async with AsyncClient(listen) as client, grpc.aio.insecure_channel(listen) as channel:
+            store = client.event_store("events")
+            await store.append("a", *(NewEvent(n, "t", correlation_id=str(n)) for n in range(500)))
+            assert [each.data async for each in store.read_all(correlation_id="7")] == [7]
+            request = ReadEventsRequest(topic="events", correlation_id="7")
+            with pytest.raises(grpc.aio.AioRpcError, match="field"):
+                await EventServiceStub(channel).ReadEvents(request).read()

@@ -37,6 +37,7 @@ HARMLESS = {
     "quorumlog.v1.AppendKeyedRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.more": "The client sends each of them alone.",
+    "quorumlog.v1.FetchRequest.search": "The node returns all records, and the client filters.",
     "quorumlog.v1.DescribeTopicRequest.brief": "The response has more, and may take longer.",
     "quorumlog.v1.PartitionRecovery.records_loss": _OF_THE_PLAN,
     "quorumlog.v1.PartitionRecovery.removed_retention_records": _OF_THE_PLAN,

@@ -90,6 +90,7 @@ FIELDS: Final[Mapping[str, Level]] = {
     "quorumlog.v1.AlterTopicRequest.assignments": (0, 4),
     "quorumlog.v1.AlterTopicRequest.expected": (0, 4),
     "quorumlog.permissions.v1.CreateTokenRequest.verifier": (0, 4),
+    "quorumlog.v1.ReadEventsRequest.correlation_id": (0, 7),
 }
 """The fields of ``CHECKED_SERVICES`` that a node must not ignore, and the release of each."""
 
