@@ -431,8 +431,8 @@ class LogService:
     async def _append_group(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
-        """The response leaves out each append that was refused with an error, or that would delay
-        the others. The client sends it again, alone."""
+        """The response leaves out each append that was refused with an error. The client learns
+        that error when it sends the append alone."""
         response = quorumlog_pb2.AppendKeyedGroupResponse()
         responses, incarnation = response.responses, self._broker.incarnation
         failure = None
@@ -441,8 +441,6 @@ class LogService:
                 set_ack(responses[number], outcome, incarnation)
             elif isinstance(outcome, ConditionFailed | MayBeForgotten):
                 responses[number].CopyFrom(failed_response(outcome))
-            elif outcome is None:
-                continue
             elif not (isinstance(outcome, Unavailable) or had_no_effect(outcome)):
                 raise outcome
             elif not isinstance(outcome, _REFUSALS):

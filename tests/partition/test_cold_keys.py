@@ -336,9 +336,9 @@ def key_index(cluster):
     return cluster.nodes["a"].controller.key_indexes[cluster.group("t")]
 
 
-def append_together(cluster, *expected, may_omit=True):
+def append_together(cluster, *expected):
     epochs, term, _ = cluster.broker.leader_epochs("t", 0, ANY_TOPIC)
-    admission = Admission(epochs, term, epochs.ends, None) if may_omit else None
+    admission = Admission(epochs, term, epochs.ends, None)
     appends = [(event(key), {key: version}) for key, version in expected]
     return cluster.broker.append_together("t", 0, appends, 0, ANY_TOPIC, admission)
 
@@ -415,28 +415,26 @@ async def test_a_check_does_not_trust_an_index_that_was_discarded_meanwhile():
 
 
 @simulated
-async def test_appends_share_a_batch_beside_a_cold_one_and_a_refused_one():
+async def test_appends_share_a_batch_beside_a_refused_one():
     async with cold_stream() as cluster:
-        evict_only(cluster, b"key")
-        cold, first, refused, second = await append_together(
-            cluster, (b"key", EVENTS - 1), (b"a", ABSENT), (b"other", ABSENT), (b"b", ABSENT)
+        cluster.cache_index()
+        first, refused, second = await append_together(
+            cluster, (b"a", ABSENT), (b"other", ABSENT), (b"b", ABSENT)
         )
-        assert (cold, type(refused), cluster.held_reads) == (None, ConditionFailed, 0)
+        assert (type(refused), cluster.held_reads) == (ConditionFailed, 0)
         assert (first.base_offset, second.base_offset) == (2 * EVENTS, 2 * EVENTS + 1)
         assert cluster.replica.log.batch_at(first.base_offset).header.record_count == 2
 
 
-@pytest.mark.parametrize(("may_omit", "last"), [(False, (b"b", ABSENT)), (True, (b"key", EVENTS))])
 @simulated
-async def test_a_cold_append_is_not_omitted_for_a_plain_stub_or_before_its_successor(
-    may_omit, last
-):
+async def test_a_later_call_does_not_overtake_a_cold_append_to_its_stream():
     async with cold_stream() as cluster:
         evict_only(cluster, b"key")
-        expected = (b"key", EVENTS - 1), (b"a", ABSENT), last
-        group = await cluster.held(append_together(cluster, *expected, may_omit=may_omit))
+        first = await cluster.held(append_together(cluster, (b"key", EVENTS - 1), (b"a", ABSENT)))
+        await asyncio.sleep(1)
+        second = await cluster.held(append_together(cluster, (b"key", EVENTS), (b"b", ABSENT)))
         cluster.disk_answers.set()
-        assert [type(each) for each in await group] == [KeyedAck] * 3
+        assert [type(each) for each in (*await first, *await second)] == [KeyedAck] * 4
 
 
 @simulated
@@ -464,7 +462,6 @@ async def test_cold_calls_share_a_thread_unless_it_takes_long():
     async with cold_stream() as cluster:
         expected = (b"key", EVENTS - 1), (b"other", EVENTS - 1)
         assert await read_together(cluster, b"key", b"other") == {}
-        assert await append_together(cluster, *expected) == [None, None]
         cluster.disk_answers.set()
         cluster.held_reads = 0
         assert await read_together(cluster, b"key", b"other") == {b"key": EVENTS, b"other": EVENTS}

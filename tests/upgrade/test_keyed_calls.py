@@ -10,6 +10,7 @@ import pytest
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
+from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
 from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
 from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, source_of
@@ -120,7 +121,7 @@ async def test_concurrent_loads_share_calls_only_while_the_node_can(tmp_path, ol
 async def test_a_filter_by_correlation_id_is_never_ignored_with_a_node_of_release_0_6(tmp_path):
     listen = free_address()
     with _running(tmp_path, listen, free_address(), RELEASE_0_6):
-        async with AsyncClient(listen) as client, grpc.aio.insecure_channel(listen) as channel:
+        async with AsyncClient(listen) as client, open_channel(listen) as channel:
             store = client.event_store("events")
             await store.append("a", *(NewEvent(n, "t", correlation_id=str(n)) for n in range(500)))
             assert [each.data async for each in store.read_all(correlation_id="7")] == [7]

@@ -583,7 +583,7 @@ class Broker:
         admission: Admission | None,
     ) -> Sequence[GroupedOutcome]:
         """As :meth:`append_keyed` for each of ``appends``, which are not compressed. They share a
-        batch where possible. With an ``admission``, those that need the disk may be omitted."""
+        batch where possible."""
         return await self._keyed_records.append_together(
             topic, partition, appends, fencing_token, topic_id, admission
         )

@@ -13,7 +13,7 @@ An *entry* is one version of a key with its offset. A *page* is the records of o
 ``KeyPages`` caches recent ones for repeated reads. The index also covers the records that have
 moved to the bucket, so a rebuild downloads them.
 
-The event loop uses only what is in memory. Threads query the store and read the disk, for appends
+The event loop uses only memory and the page cache. Threads read the disk, for appends
 through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_reads`.
 """
 
@@ -424,7 +424,7 @@ class PartitionKeyIndex:
         self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
     ) -> Queried:
         """The entries for :meth:`read`. If possible, the newest ones come from memory, because
-        :meth:`catch_up` costs a transaction, which is several times a read."""
+        :meth:`catch_up` needs a thread, which costs several reads."""
         replica, index = self.replica, self._index
         is_built = not (self._build_index and self._must_wait_for_build())
         if is_built and self._damage is None and replica.serving:

@@ -175,9 +175,7 @@ class KeyedRecordHandler:
             _, index = lead()
         except QuorumlogError as error:
             return [error] * len(appends)
-        # Only a caller with an admission is known to send an omitted append again.
-        group = AppendGroup(appends, index.lookups, join, alone, may_omit=admission is not None)
-        return await group.outcomes()
+        return await AppendGroup(appends, index.lookups, join, alone).outcomes()
 
     async def read(
         self,

@@ -79,8 +79,8 @@ class KeyedAck:
     is_duplicate: bool = False
 
 
-GroupedOutcome = KeyedAck | BaseException | None
-"""The result or error of one append among several. None: it was omitted, and has had no effect."""
+GroupedOutcome = KeyedAck | BaseException
+"""The result or error of one append among several."""
 
 
 class KeyRead(NamedTuple):
