@@ -7,10 +7,14 @@ import os
 
 import pytest
 
+from support.scanned_stores import WAIT_S
 from support.store_lives import LIVES
 from support.store_program import use_small_runs
+from support.waiting import wait_for
 
 SEEDS = int(os.environ.get("SCAN_SEEDS", "4"))
+
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(autouse=True)
@@ -18,11 +22,20 @@ def small_runs(monkeypatch):
     use_small_runs(monkeypatch.setattr)
 
 
+def has_runs_and_positions(life):
+    """Records that compress well get no position file."""
+    wanted = {".run"} if life.settings["compression"] else {".run", ".positions"}
+    return {path.suffix for path in life.derived_files()} >= wanted
+
+
 def live(kind, root, seed, steps):
     # Half of the seeds have plain batches, whose records are read one by one.
     with LIVES[kind](root, seed, compresses=seed % 8 in (1, 5, 7), encrypts=seed % 4 == 3) as life:
         life.open()
         life.scanned.append(300)
+        life.scanned.check()
+        life.restart()
+        wait_for("files to damage", lambda: has_runs_and_positions(life), WAIT_S)
         for step in life.rng.sample(steps, len(steps)):
             life.scanned.write()
             print(step)

@@ -294,8 +294,10 @@ def _put_back(files):
 
 
 def _flip(file, at):
-    for byte in os.pread(file.fileno(), 1, at):
-        os.pwrite(file.fileno(), bytes([byte ^ 1 << at % 8]), at)
+    """Several bits, because no read may need a single one."""
+    for place in range(at, max(at - 8192, -1), -61):
+        for byte in os.pread(file.fileno(), 1, place):
+            os.pwrite(file.fileno(), bytes([byte ^ 1 << place % 8]), place)
 
 
 def _zero(file, at):
