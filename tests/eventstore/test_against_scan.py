@@ -52,6 +52,20 @@ def test_indexed_reads_equal_a_scan_after_each_kind_of_step(kind, seed, tmp_path
     live(kind, tmp_path, seed, LIVES[kind].STEPS)
 
 
+@pytest.mark.long
+def test_indexed_reads_equal_a_scan_after_damage_that_only_a_checksum_shows(tmp_path):
+    """Random damage usually breaks the structure of some file too, which rebuilds all of them."""
+    with LIVES["bare"](tmp_path, seed=0) as life:
+        life.open()
+        life.scanned.append(300)
+        life.scanned.check()
+        with life.closed():
+            [run] = life.data.glob("*.run")
+            assert b"busy" in run.read_bytes()
+            run.write_bytes(run.read_bytes().replace(b"busy", b"busx"))
+        life.scanned.check()
+
+
 @pytest.mark.slow
 @pytest.mark.cluster
 @pytest.mark.parametrize("seed", range(SEEDS))
