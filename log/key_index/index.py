@@ -438,9 +438,12 @@ class KeyIndex:
 
     def needs_maintenance(self, now_s: float) -> bool:
         """Whether :meth:`maintain` has work at this monotonic time. It does not block."""
-        if self._is_stopped or now_s < self._paused_until_s:
-            return False
-        return self.successor is not None or self._store.needs_maintenance(now_s)
+        return now_s >= self._paused_until_s and self.has_work(now_s)
+
+    def has_work(self, now_s: float) -> bool:
+        """As :meth:`needs_maintenance`, but also during the pause after a failure."""
+        is_due = self.successor is not None or self._store.needs_maintenance(now_s)
+        return is_due and not self._is_stopped
 
     def maintain(self, now_s: float) -> None:
         """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex."""

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from quorumlog.cleaning.retention import RetentionConfig
+from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S
 from quorumlog.errors import ConditionFailed, NotLeader, Overloaded, RecordIdReused
 from quorumlog.kafka.appending import Appender
 from quorumlog.log.config import LogConfig
@@ -477,3 +478,18 @@ async def test_shared_reads_do_not_trust_an_index_that_was_discarded_meanwhile()
         key_index(cluster)._index.discard(DamagedIndex("a wrong checksum"))
         cluster.disk_answers.set()
         assert await reads == {}
+
+
+@simulated
+async def test_an_append_that_starts_a_rebuild_is_refused_before_its_attempt_times_out():
+    """A timeout leaves its client in doubt, which a scavenging pass makes final."""
+
+    def damaged(key):
+        raise DamagedIndex("a wrong checksum")
+
+    async with cold_stream() as cluster:
+        index = key_index(cluster)
+        index._executor, index._index.newest = cluster, damaged
+        async with asyncio.timeout(FIRST_ATTEMPT_TIMEOUT_S):
+            (outcome,) = await append_together(cluster, (b"key", EVENTS - 1))
+        assert "being built" in str(outcome)

@@ -145,6 +145,8 @@ class Layers:
         self._is_loaded = self._is_closed = False
         self._merges: list[_Merge] = []
         """Newer runs are merged first, so that they do not pile up behind a long merge."""
+        self._deleted: list[range] = []
+        """The open runs whose files someone had deleted at the last flush."""
         self._merging = Lock()
         """Held during a step of a merge, and taken before ``_changing``."""
         self._changing = Lock()
@@ -215,6 +217,7 @@ class Layers:
                 self._show(View((*kept, *filter(None, steps)), Memory(memory.state)))
             self._flush_bytes = FLUSH_BYTES
             self._remove(small)
+            self._deleted = [run.flushes for run in kept if not self._disk.exists(run.blocks.path)]
         with suppress(StorageError):
             while len(self.view.runs) > _MAX_RUNS and self.needs_merge():
                 self.merge_some()
@@ -230,9 +233,10 @@ class Layers:
         return [run for run in self.view.runs if run.flushes.start >= start]
 
     def _due(self) -> Sequence[Run]:
-        """The runs that should become one now, if any. That also renews their encryption."""
+        """The runs that should become one now, if any. That also renews their files and keys."""
         runs = self._unmerged()
-        if any(run.blocks.key_name != key_for_new_files(self._keys) for run in runs):
+        key_name = key_for_new_files(self._keys)
+        if any(run.blocks.key_name != key_name or run.flushes in self._deleted for run in runs):
             return runs
         newer_bytes = _size(runs)
         for number, run in enumerate(runs):

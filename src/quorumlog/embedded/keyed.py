@@ -22,6 +22,7 @@ index keeps its entries. If a record has an id that the log has already, the che
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
@@ -144,6 +145,10 @@ class KeyedLog:
         self._is_closed = False
         self._index = KeyIndex(log, store)
         self._index.open()
+        if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
+            # One step of the conversion, because a short program ends before the thread begins.
+            with suppress(DamagedIndex):
+                self._index.maintain(monotonic())
         self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
         commits.keyed = self._appends
         self._queue: deque[KeyedAppend] = deque()
@@ -454,8 +459,8 @@ class KeyedLog:
         try:
             self._advance()
             deadline_s = monotonic() + _MAINTENANCE_S
-            while self._index.needs_maintenance(now_s := monotonic()):
-                if now_s > deadline_s:
+            while self._index.has_work(now_s := monotonic()):
+                if now_s > deadline_s or not self._index.needs_maintenance(now_s):
                     self._thread.written()
                     break
                 self._index.maintain(now_s)

@@ -250,14 +250,18 @@ class PartitionKeyIndex:
         batches = await self._uploaded.batches_from(index.covered_index + 1)
         await self._executor.run(partial(index.add_older, batches))
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, *, is_repeated: bool = False) -> None:
         """Wait until the index contains everything that is applied now.
+
+        A write that ``is_repeated`` by its client waits less: the timeout of its attempt would
+        leave its outcome in doubt.
 
         Raises:
             Unavailable: it does not within some seconds, because it is being rebuilt.
         """
         wanted = self.replica.applied_index
-        deadline_s = asyncio.get_running_loop().time() + _CATCH_UP_TIMEOUT_S
+        wait_s = _BUILD_WAIT_S if is_repeated else _CATCH_UP_TIMEOUT_S
+        deadline_s = asyncio.get_running_loop().time() + wait_s
         try:
             async with asyncio.timeout_at(
                 self._build_deadline_s if self._is_building() else deadline_s

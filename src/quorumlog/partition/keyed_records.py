@@ -125,7 +125,7 @@ class KeyedRecordHandler:
                     return earlier
                 continue
             except IndexBehind:
-                await index.catch_up()
+                await index.catch_up(is_repeated=admission is not None)
                 continue
             except (ConditionFailed, WrongExpectedOffset):
                 _check_remembered(led, admission)

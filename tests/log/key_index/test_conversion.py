@@ -7,10 +7,12 @@ from functools import partial
 import pytest
 
 import quorumlog
-from quorumlog import Compaction
+from quorumlog import Compaction, DiskFull
 from quorumlog.embedded import keyed, opening
 from quorumlog.log.key_index import index as index_module
+from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+from support.waiting import wait_for
 
 AT_ONCE = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0)
 
@@ -63,7 +65,7 @@ def test_it_continues_after_a_restart_and_takes_the_writes_in_between(open_log, 
 
 
 @pytest.mark.parametrize("by_old_release", [False, True])
-@pytest.mark.parametrize("steps", [10, 41])
+@pytest.mark.parametrize("steps", [10, 39])
 def test_a_compaction_meanwhile_reaches_the_runs(steps, by_old_release, open_log, open_old):
     with fill(open_old()) as log:
         log.append(None, key=b"0")
@@ -109,3 +111,28 @@ def test_a_build_logs_its_progress(open_log, monkeypatch, caplog):
     reports = [each for each in caplog.messages if "key_index_building" in each]
     assert len(reports) > 1
     assert all("of=40" in each for each in reports)
+
+
+def test_short_programs_finish_it_together(open_log, open_old, tmp_path, monkeypatch):
+    monkeypatch.setattr(index_module, "_STEP_BYTES", 1024)
+    with fill(open_old()) as log:
+        assert versions(log)
+    for _ in range(8):
+        open_log().close()
+    assert not list(tmp_path.glob("keys.sqlite*"))
+
+
+def test_it_continues_after_a_failure_without_a_write(open_log, open_old, tmp_path, monkeypatch):
+    def fail_once(store):
+        monkeypatch.setattr(RunKeyStore, "flush", flush)
+        raise DiskFull("no space")
+
+    with fill(open_old()) as log:
+        assert versions(log)
+    flush = RunKeyStore.flush
+    monkeypatch.setattr(RunKeyStore, "flush", fail_once)
+    monkeypatch.setattr(keyed, "_ADVANCE_S", 0.01)
+    monkeypatch.setattr(index_module, "_RETRY_S", 0.1)
+    with open_log():
+        wait_for("the conversion", lambda: not (tmp_path / "keys.sqlite").exists(), 20)
+    assert RunKeyStore.flush is flush

@@ -344,3 +344,12 @@ def test_a_merge_leaves_the_last_space_to_the_log(tiny):
     with pytest.raises(DiskFull):
         settle(store)
     assert disk.free_bytes() == len(stored_bytes(disk))
+
+
+def test_runs_that_were_deleted_while_they_are_open_are_written_again(tiny):
+    disk, store = with_several_runs()
+    settle(store)
+    disk.remove_directory(PATH)
+    add_events(store, range(1000, 1001))
+    settle(store)
+    assert everything(opened(disk)) == everything(store)
