@@ -22,7 +22,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, starmap
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
 
     # Clients use this module too, and do not need the storage engine.
     from quorumlog.log.key_index.store import Entry
-    from quorumlog.log.reading.view import LogView
 
 EncodedRecord = tuple[bytes, int, int, int]
 """A message ``Record`` as it is stored, its offset, the time of its append, and its version."""
@@ -283,7 +282,13 @@ def _content(record: Record | VersionedRecord) -> RecordData:
     return RecordData(record.value, record.key, headers)
 
 
-def read_entries(log: "LogView", entries: Sequence["Entry"]) -> Iterator[list[EncodedRecord]]:
+class _Log(Protocol):
+    """What a read by key needs of ``LogView``, which uses this module."""
+
+    def records_at(self, offsets: Sequence[int]) -> Stored: ...
+
+
+def read_entries(log: _Log, entries: Sequence["Entry"]) -> Iterator[list[EncodedRecord]]:
     """The records of ``entries``, some at a time, without those that compaction removed in the
     meantime.
 

@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from quorumlog.errors import NotLeader
+from quorumlog.errors import InvariantViolation, NotLeader
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend, PreparedBatch
 from quorumlog.log.key_index.index import KeyIndex
@@ -202,6 +202,8 @@ class KeyLookups:
             try:
                 # Not as a read, or it would wait behind the replays of this client.
                 outcome = await run(check, Work.BULK_WRITE)
+            except InvariantViolation:
+                raise
             except Exception as error:
                 outcome = error
             self._check_serves()
