@@ -7,6 +7,7 @@ reads the whole batch, whose own checksum decides.
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -51,6 +52,7 @@ _MAX_STORED_BYTES: Final = HEADER_SIZE + MAX_BODY_BYTES + ENCRYPTION_OVERHEAD_BY
 _MANY_RECORDS: Final = 64
 _MAX_SPREAD: Final = 4
 _MAX_SUSPECTS: Final = 64
+_KNOWN_BASE_OFFSET: Final = attrgetter("known_base_offset")
 
 
 class _BadRow(Exception):
@@ -81,6 +83,7 @@ class Positions:
         room_bytes = _MAX_FOUND_BYTES
         count = -1
         try:
+            self.state.check_usable()
             while count < len(found) < len(offsets) and room_bytes > 0:
                 count = len(found)
                 room_bytes = self._read_segment(offsets, found, room_bytes)
@@ -97,8 +100,7 @@ class Positions:
     def peek(self, offsets: Sequence[int]) -> Found:
         """As :meth:`records_at` within one segment, if its files are open. It takes no lock."""
         found: Found = {}
-        segments = self.state.layout.segments
-        segment = segments[bisect_right(segments, offsets[0], key=_known_base_offset) - 1]
+        segment = self._likely_segment(offsets[0])
         located, opened = segment.located, self.files.peek(segment)
         # To open a cipher may take the lock of the key ring.
         if located and opened and opened.positions and opened.header.key is None:
@@ -107,10 +109,17 @@ class Positions:
                 _read(opened.positions, opened, located, readable, offsets, found, _MAX_FOUND_BYTES)
         return found
 
+    def _likely_segment(self, offset: int) -> Segment:
+        """Without a lock or a read. It may be a wrong one while some segments are not loaded."""
+        segments = self.state.layout.segments
+        return segments[bisect_right(segments, offset, key=_KNOWN_BASE_OFFSET) - 1]
+
     def _read_segment(self, offsets: Sequence[int], found: Found, room_bytes: int) -> int:
         """Add the next records, as far as they are in one segment. Returns the remaining room."""
         offset = offsets[len(found)]
-        segment = self.lookup.segment_at(offset)
+        segment = self._likely_segment(offset)
+        if segment.located is None or offset not in segment.located.offsets:
+            segment = self.lookup.segment_at(offset)
         located = segment.located
         if located is None:
             may_have_rows = segment.is_sealed or segment.end >= DATA_START + MIN_LOCATED_BYTES
@@ -149,11 +158,6 @@ class Positions:
         with self.state.lock:
             segment.located = segment.located or located
             return segment.located
-
-
-def _known_base_offset(segment: Segment) -> int:
-    """A search that meets an unknown one may end at a segment that lacks the offset."""
-    return segment.base_offset if segment.is_loaded else 0
 
 
 def _read(

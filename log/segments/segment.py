@@ -63,6 +63,7 @@ class Segment:
         first_index: index of its first batch, as in the file name.
         mark: the mark when the segment was loaded or sealed. None: there is no valid one.
         end: byte position after the last batch. 0 until the segment is loaded.
+        known_base_offset: ``base_offset``, or 0 until it is loaded. A search by this is fast.
         first_term: term of its first batch, or None.
         first_timestamp_ms: timestamp of its first batch, or None.
         key_id: name of the key with which it is encrypted, or None.
@@ -81,6 +82,7 @@ class Segment:
         "index",
         "is_sealed",
         "key_id",
+        "known_base_offset",
         "located",
         "mark",
         "path",
@@ -91,7 +93,7 @@ class Segment:
         self.first_index = first_index
         self._header: SegmentHeader | None = None
         self.mark: Mark | None = None
-        self.end = 0
+        self.end = self.known_base_offset = 0
         self.first_term: Term | None = None
         self.first_timestamp_ms: int | None = None
         self.key_id: str | None = None
@@ -113,6 +115,7 @@ class Segment:
         """Set the contents of its file. ``first`` is the header of its first batch."""
         self.mark = mark
         self.end = end
+        self.known_base_offset = header.base_offset
         self.key_id = None if header.key is None else header.key.key_id
         if first is not None:
             self.first_term = first.term

@@ -407,7 +407,7 @@ def _is_of(segment: Segment, header: SegmentHeader) -> bool:
     if not segment.is_loaded:
         return True
     known = segment.header
-    return (
+    return header is known or (
         header.generation == known.generation
         and header.created_ms == known.created_ms
         and header.key == known.key
