@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -36,6 +36,7 @@ _RARE_PREFIX_EVERY: Final = 1_000
 _CALLERS: Final = 32
 _COMMANDS: Final = 10_000
 """Of all rounds together."""
+_IDLE_SHARE: Final = 0.1
 _TIMEOUT_S: Final = 3600.0
 _DATA: Final = {"amount": 1, "note": "parcel left the depot at the usual time" * 3}
 _GOALS: Final = (
@@ -107,6 +108,7 @@ class _Store:
     def search(self) -> None:
         refunds = len(range(0, self._events, _RARE_TYPE_EVERY))
         invoices = len(range(0, self._streams, _RARE_PREFIX_EVERY)) * PER_STREAM
+        self._settle()
         replay_s = self._read_s(self._events)
         self.cells["Replay"] = f"{replay_s:.2f} s"
         for what, read_s in {
@@ -124,7 +126,20 @@ class _Store:
                 command = partial(load_and_append, client.event_store("orders"))
                 return (await run_commands(command, streams, _CALLERS, [self._node.pid])).servers_s
 
+        self._settle()
         return uvloop.run(run())
+
+    def _settle(self) -> None:
+        """Wait for the merges after the import, and bring all files into the page cache. A virtual
+        machine may drop idle pages although it has free memory."""
+        before_s = 0.0
+        while (used_s := cpu_s([self._node.pid])) - before_s > _IDLE_SHARE:
+            before_s = used_s
+            time.sleep(1)
+        for path in filter(Path.is_file, self._node.data.rglob("*")):
+            with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                while file.read(1 << 20):
+                    pass
 
     def rebuild(self) -> None:
         self._node.terminate()
