@@ -45,6 +45,8 @@ Found = dict[int, EncodedRecord | Batch]
 
 _MAX_FOUND_BYTES: Final = 256 * 1024
 """A call takes no further record at this size, and no read for several records is larger."""
+_READ_BYTES: Final = 16 * 1024
+"""A read of its own counts as this much more, so that a call is a short step for an event loop."""
 _NEAR_BYTES: Final = 4096
 """Rows or records with less than this between them share a read."""
 _NEAR_OFFSETS: Final = _NEAR_BYTES // ROW_BYTES
@@ -206,8 +208,12 @@ def _read(
             if not DATA_START < position + size <= end or size > _MAX_STORED_BYTES:
                 raise _BadRow
             at = position - begin
-            stored = data[at : at + size] if data else read_data(position, size)
-            room_bytes -= size
+            if data:
+                stored = data[at : at + size]
+                room_bytes -= size
+            else:
+                stored = read_data(position, size)
+                room_bytes -= size + _READ_BYTES
             if version == WHOLE_BATCH and crc32c(row, seed) == INTACT_CRC:
                 batch = _whole_batch(opened, position, stored, offset)
                 if batch.header.flags & TRANSACTIONAL:

@@ -4,6 +4,7 @@ import asyncio
 import random
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -16,7 +17,7 @@ from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import RECORD_ID, versions_of
-from quorumlog.partition import produce_queues
+from quorumlog.partition import key_reads, produce_queues
 from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.partition.values import KeyedAck, KeyRead
 from quorumlog.protocol.leader_epochs import Admission
@@ -493,3 +494,15 @@ async def test_an_append_that_starts_a_rebuild_is_refused_before_its_attempt_tim
         async with asyncio.timeout(FIRST_ATTEMPT_TIMEOUT_S):
             (outcome,) = await append_together(cluster, (b"key", EVENTS - 1))
         assert "being built" in str(outcome)
+
+
+@pytest.mark.parametrize(("count", "is_deferred"), [(10, False), (40, True)])
+@simulated
+async def test_a_long_read_waits_for_its_turn_before_its_first_step(count, is_deferred):
+    async with cold_stream() as cluster:
+        cluster.cache_index()
+        records = [RecordData(b"", b"long")] * count
+        await cluster.broker.produce("t", 0, Draft.of(encode_body(records), count))
+        with patch.object(key_reads, "defer", wraps=key_reads.defer) as defer:
+            assert len((await cluster.broker.read_key("t", 0, b"long", 0)).records) == count
+        assert defer.called == is_deferred

@@ -21,6 +21,9 @@ from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.runtime.tasks import together
 
+_URGENT_ENTRIES: Final = 32
+"""Even the first step of a longer read waits for its turn. Those that a shared call has omitted
+arrive together."""
 _THREADS: Final = 4
 _ENTRIES_PER_THREAD: Final = 16
 _BYTES_PER_THREAD: Final = 512 * 1024
@@ -63,6 +66,8 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
     def find(offsets: Sequence[int]) -> Stored:
         return loaded if offsets[0] in loaded else replica.log.records_at(offsets)
 
+    if len(entries) > _URGENT_ENTRIES:
+        await defer(Work.READ)
     while True:
         try:
             if cached(partial(page.read_some, find)):
