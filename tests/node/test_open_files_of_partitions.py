@@ -20,7 +20,7 @@ from quorumlog import AsyncClient, RecordData
 from quorumlog.admin.cluster import eligible_nodes
 from quorumlog.control.key_indexes import KEY_INDEXES
 from quorumlog.log.segments.key_ring import write_new_key
-from quorumlog.metadata.capacity import descriptors_of
+from quorumlog.metadata.capacity import DESCRIPTORS_PER_KEY_INDEX, descriptors_of
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.runtime.system import SystemDisk
@@ -43,6 +43,11 @@ AT_WORK = 6
 """What a partition may take in addition while it is written, read, compacted or copied."""
 
 _OF_A_PARTITION = re.compile(rf"(.*)/(?:groups|{KEY_INDEXES})/(\d+)\b.*")
+
+
+def at_rest(config) -> int:
+    """A small key index is one run, so it takes only one of the descriptors that it may."""
+    return descriptors_of(config) - config.key_index * (DESCRIPTORS_PER_KEY_INDEX - 1)
 
 
 def open_files() -> Counter[tuple[str, int]]:
@@ -134,7 +139,7 @@ async def test_partitions_take_the_descriptors_that_a_node_counts(
         assert len([each async for each in client.read_key("keyed", b"0")]) == RECORDS // 3
         for name in ("compacted", "keyed-compacted"):
             await until(lambda name=name: is_compacted(client, name))
-        await until_as_counted(first, descriptors_of)
+        await until_as_counted(first, at_rest)
 
         joining = {"join": (first.gossip_address,), "bootstrap_expect": 0}
         second = await start("second", **joining)
@@ -145,14 +150,14 @@ async def test_partitions_take_the_descriptors_that_a_node_counts(
         await until(
             lambda: all(len(each.partitions[0].replicas) == 2 for each in metadata.topics())
         )
-        await until_as_counted(second, descriptors_of)
+        await until_as_counted(second, at_rest)
 
         await second.close()
         shutil.rmtree(tmp_path / "second" / KEY_INDEXES)
         second = await start("second", **joining)
         indexes = second._controller.key_indexes
         await until(lambda: sum(each.covered_index >= RECORDS for each in indexes.values()) == 2)
-        await until_as_counted(second, descriptors_of)
+        await until_as_counted(second, at_rest)
 
         for (_, group), peak in peaks.items():
             if group:

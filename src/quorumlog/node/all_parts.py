@@ -51,7 +51,11 @@ import quorumlog.log.following.follower
 import quorumlog.log.format.kafka.columns
 import quorumlog.log.format.kafka.translation
 import quorumlog.log.key_index.runs.store
+import quorumlog.log.positions.reader
 import quorumlog.node.scrubbing
+import quorumlog.partition.append_groups
+import quorumlog.partition.position_files
+import quorumlog.partition.read_groups
 import quorumlog.partition.record_counts
 import quorumlog.partition.scans
 import quorumlog.partition.searches

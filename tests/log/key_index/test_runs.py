@@ -353,3 +353,9 @@ def test_runs_that_were_deleted_while_they_are_open_are_written_again(tiny):
     add_events(store, range(1000, 1001))
     settle(store)
     assert everything(opened(disk)) == everything(store)
+
+
+def test_three_runs_stay_open_without_spare_descriptors(tiny):
+    disk, _ = with_several_runs()
+    disk.spare_handles = False
+    assert sum(run.blocks._file is not None for run in opened(disk)._layers.view.runs) == 3
