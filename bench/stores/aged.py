@@ -135,7 +135,7 @@ class _Store:
         before_s = 0.0
         while (used_s := cpu_s([self._node.pid])) - before_s > _IDLE_SHARE:
             before_s = used_s
-            time.sleep(1)
+            time.sleep(1)  # the CPU time of one second is the share of a core
         for path in filter(Path.is_file, self._node.data.rglob("*")):
             with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
                 while file.read(1 << 20):

@@ -206,7 +206,7 @@ class KeyIndex:
 
     @property
     def _covered_offset(self) -> int:
-        """All records before this offset are in the index. Those of its last batch follow."""
+        """The base offset of the last covered batch. The index has all earlier records."""
         identity = self._covered.identity
         return _IDENTITY.unpack(identity)[1] if len(identity) == _IDENTITY.size else 0
 

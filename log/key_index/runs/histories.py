@@ -111,7 +111,7 @@ def offsets_in(value: Value, offsets: range, limit: int, reverse: bool) -> list[
 
 
 def joined(oldest_first: Sequence[Value]) -> bytes | Pieces:
-    """One history in place of those of consecutive layers."""
+    """Merge the histories that a key has in consecutive layers."""
     # Nearly always, each one just continues the one before.
     pieces: list[bytes] = []
     last_version = -1
