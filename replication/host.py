@@ -109,6 +109,7 @@ class GroupHost:
         self.counts = HostCounts()
         self.replicas: dict[RaftGroupId, Replica] = {}
         self._config = config or ReplicationConfig()
+        self.budgets = self._config.budgets
         self.is_read_only = self._config.is_read_only
         self._files = GroupFiles(disk, directory, clock, node_id, keys, self._config.journal)
         self._disk = self.disk = disk

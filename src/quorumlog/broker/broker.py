@@ -130,6 +130,7 @@ class Broker:
         self, *, node_id: NodeId, host: GroupHost, controller: Controller, membership: Membership
     ) -> None:
         self.node_id = node_id
+        self.budgets = host.budgets
         self._metadata = controller.metadata
         self._host = host
         self.incarnation = host.incarnation

@@ -13,6 +13,7 @@ from quorumlog.metadata.levels import LEVELS
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
+from quorumlog.runtime.budgets import MIN_TOTAL_BYTES
 from quorumlog.runtime.system import absolute_path, refuse_address
 from quorumlog.scalars import convert_fields
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES, subclassable
@@ -199,6 +200,10 @@ class NodeConfig:
     """Number of processes of ``quorumlog serve``, each with its own partitions: see
     docs/operations/workers.md. 1 to 256, and at most one for each core. Not set: as many as
     ``data_dir`` has, and 1 for a new one."""
+    memory_bytes: int | None = field(default=None, kw_only=True)
+    """Memory of the node, which its workers share equally: see docs/operations/capacity.md. All
+    buffers and caches are sized by it. At least 256 MiB. Not set: the limit of its container or
+    systemd unit, or 1 GiB for each worker without a limit."""
 
     def __post_init__(self) -> None:
         convert_fields(self)
@@ -244,6 +249,8 @@ class NodeConfig:
             _within("bootstrap_expect", self.bootstrap_expect, 0, 9)
         if self.workers is not None:
             _within("workers", self.workers, 1, 256)
+        if self.memory_bytes is not None:
+            _within("memory_bytes", self.memory_bytes, MIN_TOTAL_BYTES, 1 << 50)
         if self.stream_port is not None:
             _within("stream_port", self.stream_port, 0, 65_535)
         _within("metrics_max_names", self.metrics_max_names, 0, 100_000)

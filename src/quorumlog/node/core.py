@@ -40,6 +40,7 @@ from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.budgets import DEFAULT_TOTAL_BYTES, Budgets
 from quorumlog.runtime.disk_reads import READ_THREADS
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
@@ -247,6 +248,7 @@ def core_config(
             ),
             reserve_bytes=config.disk_reserve_bytes,
             idle_after_s=_IDLE_AFTER_S,
+            budgets=Budgets(config.memory_bytes or DEFAULT_TOTAL_BYTES),
         ),
         log=LogConfig(
             segment_bytes=config.segment_bytes,
