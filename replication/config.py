@@ -6,7 +6,6 @@ from math import inf
 from quorumlog.errors import ConfigError
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.journal.config import JournalConfig
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Budgets
 from quorumlog.types import subclassable
 
 
@@ -97,8 +96,6 @@ class ReplicationConfig:
     """The node has no network. A group of which it is the only member elects it when it opens."""
     is_read_only: bool = field(default=False, kw_only=True)
     """Leaders refuse all proposals."""
-    budgets: Budgets = field(default=DEFAULT_BUDGETS, kw_only=True)
-    """The memory that all replicas, and the other parts of the node, may use together."""
 
     sleep_after_s: InitVar[float | None] = None
     """The name of ``quiesce_after_s`` in release 0.1."""

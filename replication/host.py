@@ -45,6 +45,7 @@ from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
 from quorumlog.replication.worklists import Worklists
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Budgets
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.idleness import Idleness
@@ -100,6 +101,7 @@ class GroupHost:
         hard_state_executor: Executor | None = None,
         keys: "KeyRing | None" = None,
         read_executor: Executor | None = None,
+        budgets: Budgets = DEFAULT_BUDGETS,
     ) -> None:
         """``hard_state_executor`` saves terms and votes and flushes the journal, so that these do
         not wait behind the flushes of all groups; None: ``executor`` does. ``keys`` encrypt the
@@ -109,7 +111,7 @@ class GroupHost:
         self.counts = HostCounts()
         self.replicas: dict[RaftGroupId, Replica] = {}
         self._config = config or ReplicationConfig()
-        self.budgets = self._config.budgets
+        self.budgets = budgets
         self.is_read_only = self._config.is_read_only
         self._files = GroupFiles(disk, directory, clock, node_id, keys, self._config.journal)
         self._disk = self.disk = disk

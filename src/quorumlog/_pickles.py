@@ -30,6 +30,7 @@ ADDED_FIELDS: Final = {
         "tls_key tls_mode http http_api http_hosts metrics_max_names auth_mode audit_log",
         "initial_feature_level kafka kafka_advertise kafka_auto_partitions object_storage "
         "object_cache_bytes workers",
+        "memory_bytes",
     ],
     "NodeInfo": [
         "replicas_in_sync lag_records lag_bytes clock clock_ahead_ms unreachable tls_mode exposed"

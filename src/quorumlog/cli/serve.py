@@ -122,6 +122,13 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     help="Run N processes, to use N cores. Each additional worker adds 2 to every port except the "
     "HTTP port. [default: as many as the data directory has, at first 1]",
 )
+@click.option(
+    "--memory-bytes",
+    metavar="BYTES",
+    type=int,
+    help="Size all buffers and caches so that the node, with all its workers, stays below this "
+    "much memory. [default: the limit of its container, or 1 GiB for each worker]",
+)
 @click.option("--name", help="The node's display name. [default: derived from its id]")
 @click.option("--rack", help="The node's rack or availability zone.")
 @click.option(

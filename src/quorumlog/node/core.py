@@ -40,7 +40,7 @@ from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.budgets import DEFAULT_TOTAL_BYTES, Budgets
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, DEFAULT_TOTAL_BYTES, Budgets
 from quorumlog.runtime.disk_reads import READ_THREADS
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
@@ -119,6 +119,7 @@ class CoreConfig:
     retention: RetentionConfig
     balance: BalanceConfig
     tiering: TieringConfig
+    budgets: Budgets = DEFAULT_BUDGETS
 
     def log_of(self, topic: TopicConfig) -> LogConfig:
         """Return the settings for the logs of a topic's partitions."""
@@ -181,6 +182,7 @@ class NodeCore:
             hard_state_executor=resources.executors.hard_state,
             read_executor=resources.executors.reads,
             keys=config.log.keys,
+            budgets=config.budgets,
         )
         stack.push_async_callback(self.host.close)
         if not self.host.is_alone:
@@ -248,7 +250,6 @@ def core_config(
             ),
             reserve_bytes=config.disk_reserve_bytes,
             idle_after_s=_IDLE_AFTER_S,
-            budgets=Budgets(config.memory_bytes or DEFAULT_TOTAL_BYTES),
         ),
         log=LogConfig(
             segment_bytes=config.segment_bytes,
@@ -264,6 +265,7 @@ def core_config(
         tiering=TieringConfig(
             bucket, keys, config.object_cache_bytes, bucket_token, location=config.object_storage
         ),
+        budgets=Budgets(config.memory_bytes or DEFAULT_TOTAL_BYTES),
     )
 
 

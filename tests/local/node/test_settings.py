@@ -105,4 +105,5 @@ def test_each_setting_is_used_or_warned_of():
         *("name", "log_level", "initial_feature_level", "election_timeout_ms", "heartbeat_ms"),
         *("segment_bytes", "fsync_interval_ms", "retention_interval_ms", "max_record_bytes"),
         *("scrub_bytes_s", "compaction_bytes_s", "disk_reserve_bytes", "object_cache_bytes"),
+        "memory_bytes",
     }
