@@ -17,6 +17,7 @@ from bench.handlers import measure_handlers
 from bench.loads.measure import measure_loads
 from bench.mixed.measure import measure_mixed
 from bench.one_address import measure_one_address
+from bench.overload.measure import measure_overload
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.plain import measure_plain
@@ -61,6 +62,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "peers": measure_peers,
     "loads": measure_loads,
     "mixed": measure_mixed,
+    "overload": measure_overload,
     "capacity": measure_capacity,
     "stalls": measure_stalls,
     "scale": measure_large_cluster,

@@ -1,0 +1,1 @@
+"""What a cluster completes when it is offered more than it can carry."""
