@@ -15,6 +15,7 @@ from bench.eventstore import measure_eventstore
 from bench.figures import Figure, Scale
 from bench.handlers import measure_handlers
 from bench.loads.measure import measure_loads
+from bench.memory.measure import measure_memory
 from bench.mixed.measure import measure_mixed
 from bench.one_address import measure_one_address
 from bench.overload.measure import measure_overload
@@ -63,6 +64,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "loads": measure_loads,
     "mixed": measure_mixed,
     "overload": measure_overload,
+    "memory": measure_memory,
     "capacity": measure_capacity,
     "stalls": measure_stalls,
     "scale": measure_large_cluster,
