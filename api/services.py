@@ -58,7 +58,8 @@ class Services(MethodTable):
         start sooner. ``gate`` checks the permissions of callers, ``calls`` reaches other nodes, and
         ``problems`` asks nodes for the conditions that need an operator."""
         tenants = Tenants(gate, broker.known_metadata)
-        super().__init__(gate, requests, f"node {name} (release {release})", tenants)
+        node = f"node {name} (release {release})"
+        super().__init__(gate, requests, node, tenants, broker.admission)
         self._broker = broker
         self.limits = limits
         relay = LeaderRelay(broker, calls)

@@ -104,7 +104,7 @@ _SHARED_COMMANDS: Final = 8
 _SHARED_REQUESTS: Final = limits.MAX_OPERATIONS // _SHARED_COMMANDS
 """Requests with at most ``_SHARED_COMMANDS`` commands share a batch with those of other clients, up
 to this number of requests. They then share one write and its messages between nodes. Only requests
-with equal admissions share a batch."""
+with equal admissions share a batch, and renewals only with each other."""
 
 CallTables = Callable[[str, str, Any, float], Awaitable[Any]]
 """Calls a method of this service at another node: address, method, request, timeout in seconds."""
@@ -264,7 +264,7 @@ class TableService:
             # This raises if the commands would exceed a quota of stored bytes.
             self._broker.storage.admit_commands(request.table, commands)
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
-                target = (keys, admission)
+                target = (keys, admission, limits.keeps_leases(commands))
                 size_bytes = request.ByteSize()
                 with Doubt() as doubt:
                     outcomes = await self._writes.send(target, (commands, doubt), size_bytes)
@@ -559,11 +559,11 @@ def _can_share(command: pb.Command) -> bool:
 
 
 async def _write_all(
-    target: "tuple[TableServer | SharedGroup, Admission | None]",
+    target: "tuple[TableServer | SharedGroup, Admission | None, bool]",
     requests: Sequence[tuple[Sequence[pb.Command], Doubt]],
 ) -> "list[Sequence[Outcome]]":
     """Write the commands of several clients in one batch."""
-    server, admission = target
+    server, admission, _ = target
     commands = [command for own_commands, _ in requests for command in own_commands]
     try:
         outcomes = iter(await server.write(commands, admission))

@@ -130,6 +130,10 @@ class GrpcCaller(Caller):
                 return not principal or bool(self.credentials(node_tokens).origin)
         return False
 
+    def remaining_s(self) -> float:
+        remaining_s: float | None = self.context.time_remaining()
+        return super().remaining_s() if remaining_s is None else remaining_s
+
     def after_response(self, callback: Callable[[], None]) -> None:
         self.context.add_done_callback(lambda _: callback())
 

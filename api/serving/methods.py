@@ -8,9 +8,10 @@ none can leave out a check. Each call takes these steps:
 3. The request is decoded. That comes after the admission, because decoding takes time and memory.
 4. The permissions that this request needs are checked.
 5. The request waits for its turn, if quotas limit its rates.
-6. The handler runs. The outcome is counted, and audited if the rule says so.
+6. It waits while the node is overloaded (``runtime/admission.py``), unless it is vital.
+7. The handler runs. The outcome is counted, and audited if the rule says so.
 
-A stream repeats steps 3 to 5 for each request.
+A stream repeats steps 3 to 5 for each request, and one that carries unary calls also step 6.
 
 The *gate* authenticates callers and checks their permissions. The *tenants* hold this node's state
 for quotas: the open connections and the rates. A request *books* its cost in these rates, and its
@@ -19,11 +20,11 @@ for quotas: the open connections and the rates. A request *books* its cost in th
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from time import perf_counter
 from typing import Any, Final
 
-from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.descriptor import Descriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
@@ -37,6 +38,7 @@ from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Rece
 from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
 from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.runtime.admission import MAX_WAIT_S, AdmissionControl, Ticket
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
@@ -45,6 +47,11 @@ _LOG_INTERVAL_S: Final = 10.0
 _MAX_OPEN_REQUEST_BYTES: Final = 300 * 1024
 """The largest request of a method that needs no credentials. A decoded request can take forty times
 its size."""
+
+_ITEM_FIELDS: Final = ("commands", "keys", "more", "appends", "records", "events")
+"""The work of a request grows with the length of such a field."""
+_WAIT_SHARE: Final = 0.5
+"""A call waits for this share of the time until its deadline. The rest is for its work."""
 
 _Decode = Callable[[bytes], Any]
 
@@ -75,6 +82,8 @@ class Method:
         requests: RequestMetrics,
         *,
         tenants: Tenants | None = None,
+        admission: AdmissionControl | None = None,
+        items_field: str = "",
         is_stream: bool,
         is_duplex: bool,
     ) -> None:
@@ -89,18 +98,23 @@ class Method:
         self._tenants = tenants or Tenants(gate)
         self._rates = self._tenants.rates
         self._costs = self._rule.cost
+        self._admission = admission or AdmissionControl()
+        self._items_field = items_field
+        # A refusal would end a produce stream, so its handler lets the requests wait instead.
+        self._carries_calls = is_duplex and not (self._rule.waits or path.endswith("ProduceStream"))
         self.is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
 
     async def unary(self, encoded: bytes, caller: Caller) -> bytes:
         arrived_s = perf_counter()
         rule = self._rule
-        peer = read_from = None
+        peer = read_from = ticket = None
         try:
             call = CheckedCall(self.gate, self.path, rule, caller)
             peer = self._connect(call, caller)
             request = call.check(self._decode(encoded))
             if self._rates.are_set:
                 read_from = await self._take_turn(call, caller, request, len(encoded))
+            ticket = await self._begin(call, caller, request, len(encoded))
             # A call that can wait for data runs in `call.run`, which ends it if the caller loses a
             # permission meanwhile.
             if rule.waits:
@@ -115,6 +129,8 @@ class Method:
             self._requests.count_error(self.path, reason_of(error, caller))
             raise
         finally:
+            if ticket is not None:
+                self._admission.end(ticket)
             self._requests.durations[self.path].observe(perf_counter() - arrived_s)
             if peer is not None:
                 self._tenants.connections.leave(peer)
@@ -185,6 +201,31 @@ class Method:
         name, _ = cost.parts[0]
         return name
 
+    async def _begin(
+        self, call: CheckedCall, caller: Caller, request: Any, size_bytes: int
+    ) -> Ticket | None:
+        """Wait until the node has room for the request. The caller has to end the ticket.
+
+        Calls of operators and nodes do not wait, nor do vital ones. A forwarded call has waited at
+        its first node, and two nodes could otherwise wait for each other.
+        """
+        if self._costs is None:
+            return None
+        items = len(getattr(request, self._items_field)) if self._items_field else 0
+        ticket = Ticket(size_bytes, items, needs_place=not self._rule.waits)
+        if self._admission.try_begin(ticket):
+            return ticket
+        is_vital = self._costs.cost is not None and self._costs.cost(request, size_bytes).is_vital
+        if is_vital or caller.is_forwarded(call.principal, self.gate.node_tokens):
+            return None
+        await self._admission.wait(ticket, min(MAX_WAIT_S, _WAIT_SHARE * caller.remaining_s()))
+        try:
+            call.check(request)  # the caller may have lost its permission meanwhile
+        except BaseException:
+            self._admission.end(ticket)
+            raise
+        return ticket
+
     async def _respond(
         self,
         call: CheckedCall,
@@ -199,18 +240,25 @@ class Method:
         messages = await connect()
         rates = self._rates
         read_from: str | None = None
+        ticket: Ticket | None = None
+
+        def end_call() -> None:
+            if ticket is not None:
+                self._admission.end(ticket)
 
         def checked(encoded: bytes) -> Any:
             return call.check(self._decode(encoded))
 
         async def take_turn(request: Any, size_bytes: int) -> None:
-            nonlocal read_from
+            nonlocal read_from, ticket
             # A stream that waits for records may get a quota before its next request.
             if rates.are_set or self._rule.waits:
                 charged = await self._take_turn(call, caller, request, size_bytes)
                 # An acknowledgement does not change what its stream reads.
                 if charged is not None or not self._rule.waits:
                     read_from = charged
+            if self._carries_calls:
+                ticket = await self._begin(call, caller, request, size_bytes)
 
         if self.is_duplex:
             decode = self._decode if self._rule.checks_itself else checked
@@ -223,8 +271,12 @@ class Method:
             argument = checked(only)
             # Also without quotas, because one may be set while the stream is open.
             read_from = await self._take_turn(call, caller, argument, len(only))
-        async with aclosing(self.handler(argument, caller)) as responses:
+            ticket = await self._begin(call, caller, argument, len(only))
+        async with AsyncExitStack() as stack:
+            stack.callback(end_call)
+            responses = await stack.enter_async_context(aclosing(self.handler(argument, caller)))
             async for response in responses:
+                end_call()
                 encoded = response.SerializeToString()
                 del response  # the client may take long
                 if read_from is not None and rates.are_set:
@@ -251,12 +303,14 @@ class MethodTable:
         requests: RequestMetrics | None = None,
         node: str = "this node",
         tenants: Tenants | None = None,
+        admission: AdmissionControl | None = None,
     ) -> None:
         """``node`` names this node and its release in errors."""
         self.methods: dict[str, Method] = {}
         self.gate = gate or Gate()
         self.tenants = tenants or Tenants(self.gate)
         self.requests = requests or RequestMetrics()
+        self.admission = admission or AdmissionControl()
         self.undecodable = 0
         self._node = node
         self._limit = RateLimit(_LOG_INTERVAL_S)
@@ -280,6 +334,8 @@ class MethodTable:
                 self.gate,
                 self.requests,
                 tenants=self.tenants,
+                admission=self.admission,
+                items_field=_items_field(request),
                 is_stream=method.server_streaming,
                 is_duplex=method.client_streaming,
             )
@@ -321,3 +377,8 @@ class MethodTable:
                 error=str(error),
                 not_logged=self._limit.take_suppressed(),
             )
+
+
+def _items_field(request: Descriptor) -> str:
+    lists = (field.name for field in request.fields if field.is_repeated)
+    return next((name for name in lists if name in _ITEM_FIELDS), "")

@@ -23,6 +23,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE
 from quorumlog.log.format.compression import stated_size
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.admission import Ticket
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import MAX_PACKED_REQUESTS
@@ -99,7 +100,17 @@ class ProduceStream:
                 return partial(self._submit_in_turn, turn, requests)
         if message.batch.record_count > _BULK_RECORDS:
             return partial(self._submit_later, requests, perf_counter())
+        # The pipeline bounds the memory and the number of unanswered batches.
+        ticket = Ticket(0, len(packed), needs_place=False)
+        if not self._broker.admission.try_begin(ticket):
+            return partial(self._submit_when_admitted, ticket, requests, perf_counter())
         return self._submit(requests, perf_counter())
+
+    async def _submit_when_admitted(
+        self, ticket: Ticket, requests: Iterator[pb.ProduceRequest], arrived_s: float
+    ) -> Pause | None:
+        await self._broker.admission.wait(ticket, None)
+        return self._submit(requests, arrived_s)
 
     async def _submit_in_turn(
         self, turn: Turn, requests: Iterator[pb.ProduceRequest]

@@ -9,6 +9,7 @@ import hmac
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any, ClassVar, Final, NamedTuple
 from urllib.parse import quote
 
@@ -142,6 +143,10 @@ class Caller:
         the responses do not count as read bytes here, because that node counts what it passes on.
         ``principal`` is as in :meth:`connection`."""
         return False
+
+    def remaining_s(self) -> float:
+        """The time until the deadline of the call, if the caller has sent one."""
+        return inf
 
     def after_response(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the response of a unary call has left the node's memory. The

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.metadata.quotas import GROUP_TABLES
+from quorumlog.protocol.table_limits import keeps_leases
 from quorumlog.types import DEFAULT_TOPIC, MAX_GROUPED_READS
 
 HOLD_S: Final = 1.5
@@ -101,8 +102,7 @@ def _table_write(request: Any, size_bytes: int) -> Cost:
         for command in commands
         for part in command.transaction.parts[:]
     ]
-    keeps_leases = all(command.renew or command.revoke for command in commands)
-    is_vital = keeps_leases or (request.table.startswith(GROUP_TABLES) and not others)
+    is_vital = keeps_leases(commands) or (request.table.startswith(GROUP_TABLES) and not others)
     own_bytes = size_bytes - sum(part_bytes for _, part_bytes in others)
     return Cost([(request.table, own_bytes), *others], is_vital)
 

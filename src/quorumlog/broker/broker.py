@@ -91,6 +91,7 @@ from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.admission import AdmissionControl
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.status.gossip_view import RUNNING, without_removed
 from quorumlog.status.reports.led_groups import LedGroups
@@ -131,6 +132,7 @@ class Broker:
     ) -> None:
         self.node_id = node_id
         self.budgets = host.budgets
+        self.admission = AdmissionControl(self.budgets.request_bytes)
         self._metadata = controller.metadata
         self._host = host
         self.incarnation = host.incarnation

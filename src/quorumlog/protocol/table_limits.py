@@ -160,3 +160,8 @@ def _check_lease_value(value: str) -> None:
             f"the value of a holder must have at most {MAX_LEASE_VALUE_BYTES} bytes, not "
             f"{size_bytes}"
         )
+
+
+def keeps_leases(commands: Sequence[pb.Command]) -> bool:
+    """Whether the commands only renew or revoke leases. Those wait behind no other work."""
+    return all(command.renew or command.revoke for command in commands)
