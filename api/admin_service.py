@@ -52,13 +52,13 @@ from quorumlog.status.gossip_view import (
     claims_of,
     http_address_of,
 )
-from quorumlog.status.reports.replacements import Replacement
 from quorumlog.status.reports.usage import KEPT_INTERVALS, Usage
 from quorumlog.types import PAGE_BYTES, NodeId
 
 if TYPE_CHECKING:
     from quorumlog.admin.cluster import ClusterAdmin
     from quorumlog.api.admin.open_transactions import OpenTransactions
+    from quorumlog.status.reports.replacements import Replacement
     from quorumlog.transactions.node import NodeTransactions
 
 
@@ -456,7 +456,7 @@ class AdminService:
             ]
         )
 
-    async def _replacements(self) -> dict[str, Replacement]:
+    async def _replacements(self) -> dict[str, "Replacement"]:
         """Return the replacements of failed nodes, by node. Empty if this node does not know the
         metadata yet."""
         try:

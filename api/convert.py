@@ -40,7 +40,6 @@ from quorumlog.protocol.leader_epochs import MayBeForgotten
 from quorumlog.protocol.topic_config import kafka_edits_between
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
-from quorumlog.status.reports.replacements import Replacement
 from quorumlog.types import (
     ABSENT,
     MAX_VERSION,
@@ -53,6 +52,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.control.placement.balance import Plan
+    from quorumlog.status.reports.replacements import Replacement
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 
@@ -277,7 +277,7 @@ def node_message(node: NodeInfo) -> quorumlog_pb2.Node:
     )
 
 
-def replacement_message(replacement: Replacement) -> quorumlog_pb2.Replacement:
+def replacement_message(replacement: "Replacement") -> quorumlog_pb2.Replacement:
     """Encode a replacement as part of the message for its node."""
     return quorumlog_pb2.Replacement(
         stage=replacement.stage,

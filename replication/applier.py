@@ -128,6 +128,11 @@ class Applier:
         """The last batch in the present or the pending state."""
         return self.applied_index if self.pending_state is None else self.pending_state.index
 
+    @property
+    def reads_disk(self) -> bool:
+        """Whether it is applying batches that are only on disk."""
+        return self._backlog is not None
+
     def apply(self) -> None:
         """Install the pending state if the log has passed it, and apply committed batches.
 

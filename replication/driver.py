@@ -55,6 +55,12 @@ class DrivenReplica(Protocol):
     @property
     def transferring(self) -> bool: ...
 
+    def loading_peers(self) -> list[NodeId]: ...
+
+    def may_succeed(self, peer: NodeId) -> bool: ...
+
+    def knows_better_candidate(self) -> bool: ...
+
     def handle(self, event: Event) -> None: ...
 
     def outputs_handled(self) -> None: ...
@@ -120,6 +126,8 @@ class CoreDriver:
         """When the timer fires, on the monotonic clock."""
         self._postponed_deadline = 0.0
         """A deadline of a follower that this process met too late. It was postponed once."""
+        self._yielded_after: float | None = None
+        """The end of the promise to the last leader, if this replica has let others go first."""
 
     def schedule_drain(self) -> None:
         """Handle the outputs of the core in the next pass."""
@@ -276,11 +284,12 @@ class CoreDriver:
         leadership = self._core.leadership
         if leadership is None or not self._replica.serving or self._replica.transferring:
             return
+        leadership.note_loading(self._replica.loading_peers())
         successor = leadership.most_advanced_voter()
         progress = None if successor is None else leadership.progress_of(successor)
         if successor is None or progress is None or progress.match_index <= beyond:
             return
-        if self._disk.delay_of(successor) <= slowest_s:
+        if self._disk.delay_of(successor) <= slowest_s and self._replica.may_succeed(successor):
             _log.warning("leadership_given_up_for_disk", group=self._replica.group, to=successor)
             self.guarded(self.transfer_leadership, successor)
 
@@ -305,6 +314,15 @@ class CoreDriver:
         delay_s = max(fires_at - now, TIMER_STEP_S) if fires_at > now else 0.0
         self._timer = self._loop.call_later(delay_s, self._timer_fired)
         self._timer_at = fires_at
+
+    def _yield_to_ready_voter(self, now: float) -> None:
+        """A loading replica postpones its election until the timeouts of the others have passed.
+        It does so once for each lost leader, because it may be the only one that can win."""
+        core = self._core
+        is_first_timeout = core.role is Role.FOLLOWER and self._yielded_after != core.promised_until
+        if is_first_timeout and self._replica.knows_better_candidate():
+            self._yielded_after = core.promised_until
+            core.expect_campaign(now - core.deadline + self._config.raft.election_timeout_s)
 
     def _timer_fired(self) -> None:
         # The deadline has usually moved since the timer was set. It is cheaper to set the timer
@@ -342,6 +360,7 @@ class CoreDriver:
                 return
             if self._is_unable_to_lead() and self._space.drop_unwritten(self._replica.group):
                 return
+            self._yield_to_ready_voter(now)
             self.guarded(self._core.tick, now)
         # The timer of a leader fires at each heartbeat. The slow disk of a follower concerns its
         # leader.

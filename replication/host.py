@@ -149,6 +149,7 @@ class GroupHost:
             idleness=self.idleness,
             work=work,
         )
+        self.readiness = self._quiescer.readiness
         self._clocks = ClockExchange(
             node_id=node_id,
             clock=clock,
@@ -478,6 +479,7 @@ class GroupHost:
             self.journal.group_opened()
         self.replicas[group] = replica
         self._quiescer.opened(replica)
+        replica.readiness.check()
         if not self._config.is_alone:
             self._clocks.start()
         self.disk_monitor.start()

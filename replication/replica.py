@@ -9,7 +9,7 @@ Everything here runs in the event loop, as plain calls. Inputs (a message, a pro
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from quorumlog.errors import (
     Closed,
@@ -55,6 +55,7 @@ from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.persister import SharedJournal
 from quorumlog.replication.preloading import Preloader
 from quorumlog.replication.proposals import Proposals
+from quorumlog.replication.readiness import NodeReadiness, Readiness
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
@@ -69,12 +70,20 @@ from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 T = TypeVar("T")
 
+_TRANSFER_POLL_S: Final = 0.01
+
 _log = get_logger(__name__)
 
 
 class NodeTimers(Protocol):
     """What a node does for all of its replicas, in the place of timers of their own.
     :class:`~quorumlog.replication.quiescence.quiescer.Quiescer` implements and explains it."""
+
+    readiness: NodeReadiness
+
+    def has_contact(self, node: NodeId) -> bool: ...
+
+    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool: ...
 
     def last_contact_at(self, node: NodeId | None) -> float | None: ...
 
@@ -101,6 +110,7 @@ class Replica:
         "_closed",
         "_closing",
         "_config",
+        "_last_successor",
         "_on_damage",
         "_on_event",
         "_outdated_peer",
@@ -124,6 +134,7 @@ class Replica:
         "log",
         "persister",
         "preloader",
+        "readiness",
         "reads",
         "state_machine",
         "takes_part",
@@ -245,6 +256,8 @@ class Replica:
             core=core, log=log, reads=reads, receive=self.receive, failed=self._fence
         )
         self.high_watermark = self.applier.high_watermark
+        self.readiness = Readiness(self, timers.readiness, clock)
+        self._last_successor: NodeId | None = None
         self._catch_up = catch_up(self)
         if pending_state is None:
             self.driver.guarded(self.trimmer.apply_log_start)
@@ -344,6 +357,27 @@ class Replica:
             return 0.0
         return self._clock.monotonic_s() - progress.caught_up_at
 
+    def is_loading_on(self, peer: NodeId) -> bool:
+        """Whether ``peer`` has last reported that its replica is loading. Releases before 0.7
+        never do."""
+        return self._timers.is_loading(peer, self.group)
+
+    def loading_peers(self) -> list[NodeId]:
+        return [peer for peer in self.core.members.all_nodes if self.is_loading_on(peer)]
+
+    def may_succeed(self, peer: NodeId) -> bool:
+        """On a leader: whether ``peer`` is ready. If this replica is stuck, any other will do:
+        clients lose nothing, and all replicas may be stuck at the same record."""
+        return not self.is_loading_on(peer) or self.readiness.is_stuck
+
+    def knows_better_candidate(self) -> bool:
+        """Whether this replica is loading, and another voter is up and ready."""
+        return self.readiness.check() is not None and bool(self._ready_voters())
+
+    def _ready_voters(self) -> list[NodeId]:
+        heard = filter(self._timers.has_contact, self.core.members.voters)
+        return [voter for voter in heard if not self.is_loading_on(voter)]
+
     def current_state(self) -> StateSnapshot | None:
         """The state that was applied so far, encoded; see :meth:`StateSaver.current`."""
         return self.pending_state or self._saver.current()
@@ -423,6 +457,8 @@ class Replica:
     def change_members(self, members: Members) -> "asyncio.Future[Any]":
         """Change the configuration of the group. Raises as :meth:`propose`, and InvalidArgument."""
         self._check_accepts(uses_reserve=True)
+        if self.core.leadership is not None:  # the change may make it choose a successor
+            self.core.leadership.note_loading(self.loading_peers())
         return self._append(members)
 
     propose_members = change_members
@@ -472,16 +508,50 @@ class Replica:
         self._check_accepts(uses_reserve=True)
         self.driver.transfer_leadership(target)
 
+    async def transfer_when_ready(self, target: NodeId) -> None:
+        """Transfer leadership as soon as ``target`` is ready, and return when it leads. The caller
+        sets a timeout. Raises as :meth:`propose`, and InvalidArgument."""
+        while self.serving and not self.may_succeed(target):
+            await asyncio.sleep(_TRANSFER_POLL_S)
+        if self.core.leader_id != target:
+            self.transfer_leadership(target)
+        has_declined = False
+        while self.core.leader_id != target:
+            await asyncio.sleep(_TRANSFER_POLL_S)
+            if not self.may_succeed(target):
+                has_declined = True  # its report was still on the way
+            elif has_declined and self.serving and not self.transferring:
+                has_declined = False
+                self.transfer_leadership(target)
+
     def give_up_leadership(self) -> None:
         """Transfer leadership, if this node leads and another voter can take over."""
         if self.takes_part:
             self.driver.give_up_leadership()
 
+    def hand_over_to_ready(self) -> bool:
+        """Transfer leadership to a ready voter that keeps up with the log, even if this leader
+        does not serve yet. Returns whether a transfer has begun."""
+        leadership = self.core.leadership
+        if leadership is None or leadership.is_transferring or leadership.is_changing_members:
+            return False
+        timeout_s = self._config.raft.election_timeout_s
+        able = [
+            it for it in self._ready_voters() if self.answers(it) and self.lag_s(it) < timeout_s
+        ]
+        if not able:
+            return False
+        # The last one may have declined.
+        self._last_successor = min(able, key=lambda voter: voter == self._last_successor)
+        _log.info("leadership_given_up_for_loading", group=self.group, to=self._last_successor)
+        self.driver.guarded(self.driver.transfer_leadership, self._last_successor)
+        return True
+
     def receive(self, sender: NodeId, message: Message) -> None:
         """Handle any message of Raft. The replica takes part."""
         if message.term != self.core.term and not self._admits(message):
             return
-        if isinstance(message, TimeoutNow) and (self._space.is_low or self.declines_leadership()):
+        if isinstance(message, TimeoutNow) and self._declines_transfer(sender):
             return  # it would have to refuse requests that the present leader may accept
         core, now = self.core, self._clock.monotonic_s()
         commit_index = core.commit_index
@@ -502,6 +572,11 @@ class Replica:
             self._fence(error)
             return
         self.driver.schedule_drain()
+
+    def _declines_transfer(self, leader: NodeId) -> bool:
+        # The leader may have an outdated report, or run a release that reads none.
+        is_less_ready = self.readiness.check() is not None and not self.is_loading_on(leader)
+        return is_less_ready or self._space.is_low or self.declines_leadership()
 
     def _admits(self, message: Message) -> bool:
         """The fence between the generations of a recovered group."""
@@ -707,6 +782,10 @@ class Replica:
             if self.core.replicates_quiesced:
                 self._work.to_notify.add(self)
             self.applier.apply()
+            core, applied_index = self.core, self.applier.applied_index
+            lags = applied_index < core.commit_index or applied_index < core.leader_commit_index
+            if lags or not self.readiness.keeps_up:
+                self.readiness.check()
 
     # -- failures ------------------------------------------------------------------------------
 
@@ -734,6 +813,7 @@ class Replica:
         self.takes_part = False
         self.applier.stop()
         self.preloader.stop()
+        self._timers.readiness.forget(self.readiness)
 
     def _end_quiescence(self) -> None:
         """This replica takes no further part, so no other member may rely on it as a quiesced

@@ -17,6 +17,7 @@ from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.replication.host import REOPENING
+from quorumlog.replication.readiness import Backlog
 from quorumlog.status.redundancy import one_replica_warning, two_replicas_warning
 from quorumlog.status.reports.replica_states import (
     GroupView,
@@ -26,6 +27,7 @@ from quorumlog.status.reports.replica_states import (
 )
 from quorumlog.status.reports.usage import DiskFault, Usage
 from quorumlog.status.safety import names_of
+from quorumlog.status.stopping import WAY_OUT_IF_STUCK
 from quorumlog.status.warnings import UNREACHABLE_S
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
@@ -39,6 +41,12 @@ MAX_PROBLEMS: Final = 5
 """Of one kind."""
 
 TWO_REPLICAS: Final = "TwoReplicas"
+REPLICAS_LOADING: Final = "ReplicasLoading"
+
+_WAIT_FOR_LOADING: Final = (
+    "Wait: a replica gets no leadership until it has loaded. If it falls further behind, reduce "
+    "the writes to its partition."
+)
 
 
 class ReplicationSummary:
@@ -147,11 +155,38 @@ class ReplicationSummary:
                 status.replicas_closed += 1
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
+        status.problems.extend(self._loading(self._states))
         status.problems.extend(self._two_replicas())
         status.problems.extend(islice(self._one_replica(), MAX_PROBLEMS))
         status.problems.extend(islice(self._unheard(self._states), MAX_PROBLEMS))
         if not self.under_replicated:
             status.problems.extend(self._voters_behind(self._states))
+
+    def _loading(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
+        """First the replicas that are stuck, then those that lack the most."""
+        metadata = self._metadata
+        found = sorted(
+            (not backlog.error, backlog.done - backlog.total, group, node)
+            for group, backlogs in states.loading.items()
+            for node, backlog in backlogs.items()
+            if group == METADATA_GROUP or metadata.group(group) is not None
+        )
+        for *_, group, node in found[:MAX_PROBLEMS]:
+            backlog, partition = states.loading[group][node], metadata.group(group)
+            topic, name = "", "the cluster's metadata"
+            if partition is not None:
+                topic = metadata.topic_of(group).name
+                name = f"{topic}/{partition.partition}"
+            yield _warning(
+                REPLICAS_LOADING,
+                f"the replica of {name} on {names_of(metadata, [node])} {backlog.describe()}",
+                WAY_OUT_IF_STUCK if backlog.error else _WAIT_FOR_LOADING,
+                node=node,
+                topic=topic,
+            )
+        if len(found) > MAX_PROBLEMS:
+            message = f"{len(found):,} replicas in all are loading"
+            yield _warning(REPLICAS_LOADING, message, _WAIT_FOR_LOADING)
 
     def _two_replicas(self) -> Iterator[quorumlog_pb2.Problem]:
         """With fewer than three nodes, no command would help. So that is no problem."""
@@ -254,7 +289,8 @@ def fill_replica_states(
     size_bytes = message.ByteSize()
     for described, partition in zip(message.partitions, topic.partitions, strict=True):
         nodes = tuple(dict.fromkeys([*partition.replicas, *partition.pending_replicas]))
-        replicas = _replica_messages(states.replicas_of(partition.group, nodes), full)
+        loading = states.loading.get(partition.group, {})
+        replicas = _replica_messages(states.replicas_of(partition.group, nodes), full, loading)
         size_bytes += sum(replica.ByteSize() for replica in replicas)
         if size_bytes > _MAX_DESCRIPTION_BYTES:
             return
@@ -262,15 +298,20 @@ def fill_replica_states(
 
 
 def _replica_messages(
-    replicas: Sequence[ReplicaView], full: Container[NodeId]
+    replicas: Sequence[ReplicaView], full: Container[NodeId], loading: Mapping[NodeId, Backlog]
 ) -> list[quorumlog_pb2.Replica]:
+    def reason_of(node: NodeId) -> str:
+        if node in full:
+            return f"its disk {DiskFault.FULL}"
+        return f"it {loading[node].describe()}" if node in loading else ""
+
     return [
         quorumlog_pb2.Replica(
             node=replica.node,
             state=replica.state,
             lag_records=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_records,
             lag_bytes=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_bytes,
-            reason=replica.reason or (f"its disk {DiskFault.FULL}" if replica.node in full else ""),
+            reason=replica.reason or reason_of(replica.node),
         )
         for replica in replicas
     ]

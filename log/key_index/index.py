@@ -63,7 +63,7 @@ _REPORTED_RECORDS: Final = 100_000
 """A build logs its progress after each tenth, but only after this many records."""
 
 _STEP_BYTES: Final = 256 * 1024
-"""One step of a conversion reads this much of the log."""
+"""One step of a build or a conversion reads this much of the log."""
 
 _RETRY_S: Final = 10.0
 """The pause after maintenance has failed, as on a full disk."""
@@ -240,10 +240,13 @@ class KeyIndex:
             except DamagedIndex as error:
                 self._discard(str(error))
 
-    def advance(self, through_index: int, parse: Parse = versions_of) -> None:
+    def advance(
+        self, through_index: int, parse: Parse = versions_of, is_step: bool = False
+    ) -> None:
         """Add the batches through ``through_index``, which can never be truncated. Blocks.
 
         The writer of the log has parsed the newest batches already, and passes its own ``parse``.
+        With ``is_step``, it adds only the next ``_STEP_BYTES`` of them.
 
         Raises:
             Corrupt, StorageError, LogFenced, Closed
@@ -253,7 +256,7 @@ class KeyIndex:
         with self._advancing:
             for _ in range(_ATTEMPTS):
                 try:
-                    self._advance(through_index, parse)
+                    self._advance(through_index, parse, is_step)
                     return
                 except DamagedIndex as error:
                     self._discard(str(error))
@@ -262,7 +265,7 @@ class KeyIndex:
                     continue
         raise StorageError("the key index cannot be written")
 
-    def _advance(self, through_index: int, parse: Parse) -> None:
+    def _advance(self, through_index: int, parse: Parse, is_step: bool) -> None:
         if self._is_writing:
             self._covered, self._is_writing = self._store.covered(), False
         first = self.first_needed(self._covered.last_index + 1)
@@ -275,6 +278,8 @@ class KeyIndex:
             self._write(due, parse, _holes_in(due))
             if self._covered.last_index >= through_index:
                 break
+            if is_step:
+                return
         self._forget_deleted()
 
     def _write(self, batches: Sequence[Batch], parse: Parse, holes: list[range]) -> None:

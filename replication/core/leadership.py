@@ -107,6 +107,7 @@ class Leadership:
         """No follower has acknowledged a later batch, so none is on a majority. Infinite if this
         node is the only voter."""
         self._has_asked_in_vain = False
+        self._loading: Collection[NodeId] = ()
         self.has_peers = members.all_nodes != (node_id,)
         """Whether this leader sends messages to any other node."""
         # Most followers have all batches before the no-op, so it is sent to all of them without a
@@ -205,6 +206,10 @@ class Leadership:
     def note_contact(self, peer: NodeId, now: float) -> None:
         """``peer`` has sent a response of this term, which will be handled later or never."""
         self.peers[peer].note_contact(now)
+
+    def note_loading(self, peers: Collection[NodeId]) -> None:
+        """``peers`` could not serve at once, so they are the last choice as successors."""
+        self._loading = peers
 
     def handle_response(self, peer: NodeId, response: AppendResponse, now: float) -> None:
         """Handle a response of this term. Responses of removed nodes are ignored.
@@ -391,11 +396,12 @@ class Leadership:
     def most_advanced_voter(self) -> NodeId | None:
         """The other voter with the most of this leader's log, or None.
 
-        Of several, the one with the latest contact.
+        Of several, the one with the latest contact. A loading one only if all are loading.
         """
         peers = self.peers
+        voters = [voter for voter in self._members.voters if voter in peers]
         return max(
-            (voter for voter in self._members.voters if voter in peers),
+            [voter for voter in voters if voter not in self._loading] or voters,
             key=lambda voter: (peers[voter].match_index, peers[voter].last_contact_at),
             default=None,
         )

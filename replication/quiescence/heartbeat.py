@@ -33,10 +33,15 @@ An entry of ``unquiesced`` with the group :data:`HEARTBEAT_GROUP` says that the 
 A first entry of ``unquiesced`` with the group :data:`NOTICE_GROUP` says that quiesced groups of the
 sender can replicate. In the place of ``announced_in``, it has the number of messages with commit
 notices that this process has sent to the receiver. Releases before 0.4 ignore it.
+
+The next entries with the group :data:`LOADING_GROUP` have, in the place of ``announced_in``, the
+groups whose replicas on the sender are loading (:mod:`quorumlog.replication.readiness`). Releases
+before 0.7 ignore them.
 """
 
 import struct
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 from quorumlog.errors import ProtocolError
@@ -47,6 +52,12 @@ HEARTBEAT_GROUP: Final = RaftGroupId((1 << 64) - 1)
 
 NOTICE_GROUP: Final = RaftGroupId((1 << 64) - 5)
 """The reserved group of commit notices (:mod:`quorumlog.replication.quiescence.notices`)."""
+
+LOADING_GROUP: Final = RaftGroupId((1 << 64) - 6)
+"""No group has this number either."""
+
+MAX_LOADING: Final = 4096
+"""Loading replicas in one heartbeat. Further ones seem ready, but decline the leadership."""
 
 MAX_ENTRIES: Final = 16_384
 """Groups in each list of one heartbeat, 640 KiB in all. The digest covers groups that do not fit.
@@ -95,6 +106,7 @@ class Heartbeat:
     notices_sent: int | None = None
     """Messages with commit notices to the receiver so far. None: the quiesced groups of the sender
     do not replicate."""
+    loading: tuple[RaftGroupId, ...] = ()
 
     @property
     def is_idle(self) -> bool:
@@ -114,7 +126,8 @@ def mix(group: int, term: int) -> int:
 
 def encode(heartbeat: Heartbeat) -> bytes:
     echoed, held_s = (_NO_ECHO, 0.0) if heartbeat.echo is None else heartbeat.echo
-    unquiesced = [_UNQUIESCED.pack(each.group, each.announced_in) for each in heartbeat.unquiesced]
+    unquiesced = [_UNQUIESCED.pack(LOADING_GROUP, group) for group in heartbeat.loading]
+    unquiesced += [_UNQUIESCED.pack(each.group, each.announced_in) for each in heartbeat.unquiesced]
     if heartbeat.notices_sent is not None:
         unquiesced.insert(0, _UNQUIESCED.pack(NOTICE_GROUP, heartbeat.notices_sent))
     head = _HEAD.pack(
@@ -179,14 +192,17 @@ def decode(payload: Buffer) -> Heartbeat:
     notices_sent = None
     if unquiesced and unquiesced[0].group == NOTICE_GROUP:
         notices_sent, unquiesced = unquiesced[0].announced_in, unquiesced[1:]
+    marked = takewhile(lambda each: each.group == LOADING_GROUP, unquiesced)
+    loading = tuple(RaftGroupId(each.announced_in) for each in marked)
     return Heartbeat(
         incarnation,
         sequence,
         count,
         digest,
         quiesced,
-        unquiesced,
+        unquiesced[len(loading) :],
         unquiesce_all,
         None if echoed == _NO_ECHO else (echoed, held_us / 1e6),
         notices_sent,
+        loading,
     )

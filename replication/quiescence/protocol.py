@@ -110,6 +110,7 @@ class _Peer:
         """Messages with commit notices to it."""
         self.notices_received = 0
         """The number of the next such message from it."""
+        self.loading: frozenset[RaftGroupId] = frozenset()
 
     def withdraw(self, group: RaftGroupId) -> None:
         """Withdraw the announcement of ``group``, with the next heartbeat if it was sent."""
@@ -162,6 +163,11 @@ class QuiescenceProtocol:
     def replicates_with(self, node: NodeId) -> bool:
         """Whether quiesced groups can replicate between this node and ``node``."""
         return self._replicates and self._peer(node).replicates
+
+    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool:
+        """Whether the newest heartbeat of ``node`` lists its replica of ``group`` as loading."""
+        peer = self._peers.get(node)
+        return peer is not None and group in peer.loading
 
     def nodes_in_contact(self) -> list[NodeId]:
         return [node for node, peer in self._peers.items() if peer.has_contact]
@@ -264,10 +270,15 @@ class QuiescenceProtocol:
         """The sequence of the next heartbeat to ``node``."""
         return self._peer(node).next_sequence
 
-    def heartbeat_for(self, node: NodeId, echo: tuple[int, float] | None = None) -> Heartbeat:
+    def heartbeat_for(
+        self,
+        node: NodeId,
+        echo: tuple[int, float] | None = None,
+        loading: tuple[RaftGroupId, ...] = (),
+    ) -> Heartbeat:
         """The next heartbeat to ``node``. Its news are not repeated in later ones.
 
-        ``echo``: see :class:`Heartbeat`.
+        ``echo``, ``loading``: see :class:`Heartbeat`.
         """
         peer = self._peer(node)
         quiesced = tuple(peer.quiesced.values())[:MAX_ENTRIES]
@@ -283,10 +294,11 @@ class QuiescenceProtocol:
             len(peer.announced.entries),
             peer.announced.digest,
             quiesced,
-            tuple(unquiesced[: MAX_ENTRIES - 1]),  # the number of notices takes one entry
+            tuple(unquiesced[: MAX_ENTRIES - 1 - len(loading)]),  # one is the number of notices
             peer.has_missed_news,
             echo,
             peer.notices_sent if self._replicates else None,
+            loading,
         )
         peer.next_sequence += 1
         peer.quiesced.clear()
@@ -310,6 +322,7 @@ class QuiescenceProtocol:
             return
         peer.last_sequence = heartbeat.sequence
         peer.last_contact_at = now
+        peer.loading = frozenset(heartbeat.loading)
         if not peer.has_contact:
             peer.has_contact, peer.contact_since = True, now
         if heartbeat.unquiesce_all:

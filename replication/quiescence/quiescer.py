@@ -27,6 +27,7 @@ from quorumlog.replication.quiescence.notices import CommitNotices
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.quiescence.rest import Rest
 from quorumlog.replication.quiescence.round_trips import RoundTrips
+from quorumlog.replication.readiness import NodeReadiness
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.idleness import Idleness
@@ -103,6 +104,8 @@ class Quiescer:
             delay_s=raft.commit_notice_s,
             work=work,
         )
+        # By then, the followers of a new leader have reported what its commit index gives them.
+        self.readiness = NodeReadiness(config.small_backlog, patience_s=3 * raft.heartbeat_s)
         self._round_trips = RoundTrips(
             raft.heartbeat_s, MAX_SLACK_TIMEOUTS * raft.election_timeout_s
         )
@@ -173,6 +176,10 @@ class Quiescer:
     def has_contact(self, node: NodeId) -> bool:
         """Whether a heartbeat of ``node`` has arrived within an election timeout."""
         return self._protocol.has_contact(node)
+
+    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool:
+        """Whether ``node`` has last reported that its replica of ``group`` is loading."""
+        return self._protocol.is_loading(node, group)
 
     def contact_since(self, node: NodeId) -> float | None:
         """Since when heartbeats of ``node`` have arrived without a timeout; None: they do not."""
@@ -256,6 +263,7 @@ class Quiescer:
         # The followers were not late during a pause of this process: their responses are not read
         # yet, or the requests have only just left.
         self._check_watched(now, slack_s + late_s)
+        self.readiness.poll(now)
         self._quiesce_active(now)
         # A node that sends heartbeats to this one knows it as a member. The members that are known
         # here may be out of date, and none of them may lead any more.
@@ -267,10 +275,11 @@ class Quiescer:
     def _send_heartbeats(self, others: Iterable[NodeId] = ()) -> None:
         if self._work.frames:
             self._work.finish()  # a heartbeat that quiesces a group must follow its requests
+        loading = self.readiness.loading_groups
         for peer in dict.fromkeys((*self.neighbours(), *others)):
             sequence = self._protocol.next_sequence(peer)
             echo = self._round_trips.heartbeat_sent(peer, sequence, self._clock.monotonic_s())
-            heartbeat = self._protocol.heartbeat_for(peer, echo)
+            heartbeat = self._protocol.heartbeat_for(peer, echo, loading)
             self._send(peer, HEARTBEAT_GROUP, encode(heartbeat))
 
     def leaderless(self) -> list[RaftGroupId]:

@@ -95,7 +95,6 @@ from quorumlog.runtime.admission import AdmissionControl
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.status.gossip_view import RUNNING, without_removed
 from quorumlog.status.reports.led_groups import LedGroups
-from quorumlog.status.reports.replacements import Replacement
 from quorumlog.status.reports.replica_states import ReplicaStates
 from quorumlog.status.reports.usage import DiskFault, Usage
 from quorumlog.status.safety import names_of, with_impaired
@@ -112,10 +111,10 @@ if TYPE_CHECKING:
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.transaction_state import OpenTransaction
     from quorumlog.status.reports.copies import Copy
+    from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
 
 _TRANSFER_TIMEOUT_S = 5.0
-_TRANSFER_POLL_S = 0.01
 _COMMIT_TIMEOUT_S = 10.0
 _STABLE = Isolation.STABLE  # an attribute of an enum is slow
 
@@ -1077,7 +1076,7 @@ class Broker:
             unreachable=self._controller.unreachable_nodes(),
         )
 
-    async def replacements(self) -> Sequence[Replacement]:
+    async def replacements(self) -> Sequence["Replacement"]:
         """The failed nodes and the state of their replacement, from the metadata's leader. Empty if
         the cluster does not replace failed nodes, or the leader does not answer."""
         return await self._controller.replacements()
@@ -1110,15 +1109,16 @@ class Broker:
             )
         if chosen == self.node_id:
             return self.node_id
-        replica.transfer_leadership(chosen)
-        deadline = asyncio.get_running_loop().time() + _TRANSFER_TIMEOUT_S
-        while replica.core.leader_id != chosen:
-            if asyncio.get_running_loop().time() > deadline:
-                raise Unavailable(
-                    f"{self._name_of(chosen)} did not take over the leadership in time: check "
-                    "that the node is up and its replica has caught up"
-                )
-            await asyncio.sleep(_TRANSFER_POLL_S)
+        try:
+            async with asyncio.timeout(_TRANSFER_TIMEOUT_S):
+                await replica.transfer_when_ready(chosen)
+        except TimeoutError:
+            advice = "check that the node is up and its replica has caught up"
+            if replica.is_loading_on(chosen):
+                advice = "its replica is loading, and `quorumlog cluster status` shows how far"
+            raise Unavailable(
+                f"{self._name_of(chosen)} did not take over the leadership in time: {advice}"
+            ) from None
         return chosen
 
     def _name_of(self, node: NodeId | None) -> str:
@@ -1126,13 +1126,13 @@ class Broker:
 
     def _suitable_first(self, replica: Replica, nodes: list[NodeId]) -> list[NodeId]:
         """The voters ``nodes``, sorted: first those that are up and answer, then those that may
-        lead.
+        lead, then those that are ready.
         """
         alive = set(self.alive_nodes())
 
-        def drawbacks(node: NodeId) -> tuple[bool, bool]:
+        def drawbacks(node: NodeId) -> tuple[bool, bool, bool]:
             is_up = node in alive and replica.answers(node)
-            return not is_up, not self._metadata.may_lead(node)
+            return not is_up, not self._metadata.may_lead(node), replica.is_loading_on(node)
 
         return sorted(nodes, key=drawbacks)
 

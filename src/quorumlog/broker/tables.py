@@ -60,6 +60,7 @@ from quorumlog.protocol.names import (
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.host import GroupHost
+from quorumlog.replication.readiness import TABLE, Backlog
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId
@@ -150,6 +151,18 @@ class NodeTables:
         self._expiry_after_s = 0
         self._have_topics_changed = False
         known_metadata.on_change(self._metadata_changed)
+        host.readiness.add_derived_state(self._backlog_of)
+
+    def _backlog_of(self, group: RaftGroupId) -> Backlog | None:
+        metadata, replica = self._known_metadata, self._host.replicas[group]
+        known, end = self._open.get(group), replica.high_watermark.value
+        if known is not None and known.log.replica is replica:
+            table = known.server.replica
+            return Backlog(TABLE, table.state.end, end, table.failure)
+        partition = metadata.group(group)
+        if partition is None or self._node_id not in partition.holders:
+            return None
+        return Backlog(TABLE, 0, end) if metadata.topic_of(group).config.table else None
 
     def _metadata_changed(self, change: Change) -> None:
         self._have_topics_changed |= isinstance(
@@ -222,6 +235,8 @@ class NodeTables:
                 self._close(group)
             elif known.log.is_sealed and group in names and group not in self._deleting:
                 self._delete_sealed(names[group], group)
+            elif known.server.replica.state.end < known.log.end:
+                known.log.replica.readiness.check()
         self._follow_expiry_setting()
         next_s = _CHECK_S if names or self._open else None
         for group, name in names.items():

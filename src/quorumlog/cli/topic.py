@@ -366,7 +366,8 @@ def _lag(replica: "ReplicaInfo", names: dict[str, str]) -> str:
         case "behind":
             return f"{name} is {lag} behind{': ' * bool(replica.reason)}{replica.reason}"
         case _:
-            return f"{name} cannot accept records: {replica.reason}"
+            is_loading = replica.reason.startswith(("it is loading", "it cannot load"))
+            return f"{name} cannot {'lead' if is_loading else 'accept records'}: {replica.reason}"
 
 
 def _replicas(partition: "PartitionInfo", names: dict[str, str]) -> str:

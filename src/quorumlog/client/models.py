@@ -139,8 +139,8 @@ class ReplicaInfo:
     - closed: its node runs, but has fenced the replica or could not open it, see ``reason``;
     - unknown: the partition has no leader, or its leader runs release 0.1.
 
-    In another state than closed, ``reason`` is empty unless the replica is recovering lost data, or
-    its disk is full. The latter is only known if the call has asked for ``usage``.
+    In another state than closed, ``reason`` is empty unless the replica is recovering lost data, is
+    loading, or its disk is full. The last is only known if the call has asked for ``usage``.
     """
 
     node: str

@@ -78,7 +78,6 @@ from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.status.gossip_view import GossipView
-from quorumlog.status.reports.replacements import Replacement, replacements_of
 from quorumlog.status.reports.usage import Usage
 from quorumlog.status.survey import GroupSurvey
 from quorumlog.status.usage import UsageSurvey
@@ -90,6 +89,7 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.control.placement.balance import BalanceReconciler
+    from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
 
 _log = get_logger(__name__)
@@ -447,7 +447,7 @@ class Controller:
             clock=self.clock,
             config=balance,
             is_unreachable=self.reachability.is_unreachable,
-            is_unfit=self._holders.is_unfit,
+            is_unfit=self._cannot_serve,
         )
         self._drain = DrainReconciler(
             node_id=self.node_id,
@@ -484,6 +484,9 @@ class Controller:
             clock=self.clock,
             bucket_access=self.bucket.access,
         )
+
+    def _cannot_serve(self, group: RaftGroupId, node: NodeId) -> bool:
+        return self._host.replicas[group].is_loading_on(node) or self._holders.is_unfit(group, node)
 
     @cached_property
     def balance(self) -> "BalanceReconciler":
@@ -800,13 +803,18 @@ class Controller:
         node can lead it. This node must be the leader."""
         return self._drain.successor_of(replica, must_lead=True)
 
+    def awaits_successors(self) -> bool:
+        """Whether this node serves a group that only loading replicas could take over."""
+        replicas = self._host.replicas.values()
+        return not self._host.is_alone and any(map(self._drain.awaits_successor, replicas))
+
     @property
-    def replacements_here(self) -> Sequence[Replacement]:
+    def replacements_here(self) -> Sequence["Replacement"]:
         """The failed nodes and the state of their replacement. Empty unless this node is the
         metadata's leader."""
         return () if self._host.is_alone else self._replacement.found
 
-    async def replacements(self) -> Sequence[Replacement]:
+    async def replacements(self) -> Sequence["Replacement"]:
         """The failed nodes and the state of their replacement, from the metadata's leader.
 
         Empty if the cluster does not replace failed nodes, or the leader does not answer."""
@@ -815,6 +823,8 @@ class Controller:
             return ()
         if leader == self.node_id:
             return self.replacements_here
+        from quorumlog.status.reports.replacements import replacements_of
+
         try:
             request = peer_pb2.ReplacementsRequest()
             reply = await self._calls.ask_node("Replacements", request, leader, QUICK_TIMEOUT_S)

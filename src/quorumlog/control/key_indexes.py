@@ -19,6 +19,7 @@ from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_pages import KeyPages
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.host import GroupHost
+from quorumlog.replication.readiness import KEY_INDEX, Backlog
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId
@@ -126,6 +127,19 @@ class KeyIndexReconciler:
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
         """The Raft groups that have a store on disk; None: the directory was not listed yet."""
+        host.readiness.add_derived_state(self._backlog_of)
+
+    def _backlog_of(self, group: RaftGroupId) -> Backlog | None:
+        index, replica = self.indexes.get(group), self._host.replicas[group]
+        if index is not None and index.replica is replica:
+            return index.backlog
+        partition = self._metadata.group(group)
+        if partition is None or self._node_id not in partition.holders:
+            return None
+        if not self._metadata.topic_of(group).config.key_index:
+            return None
+        error = str(self._failures.get(group, ""))
+        return Backlog(KEY_INDEX, 0, replica.high_watermark.value, error)
 
     async def reconcile(self) -> float | None:
         """Open, close and advance the indexes. The controller calls this in a loop.
@@ -149,6 +163,9 @@ class KeyIndexReconciler:
             is_due = group not in self.indexes and self._has_descriptors(group)
             if is_due and replica is not None and _is_readable(replica):
                 await self._open(group, replica)
+                replica.readiness.state_discarded()
+            elif replica is not None:
+                replica.readiness.check()
         # Old metadata may not show an index that is needed, and rebuilding one takes long.
         if self._is_caught_up():
             await self._remove_unused(assigned)

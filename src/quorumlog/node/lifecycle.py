@@ -26,6 +26,7 @@ class Lifecycle:
         begin: Callable[[], list[asyncio.Task[None]]],
         hand_over: Callable[[], Awaitable[None]],
         closed: Callable[[], None],
+        linger: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """
         Args:
@@ -37,12 +38,14 @@ class Lifecycle:
             hand_over: called by ``close`` after it has cancelled the background tasks, and before
                 it releases the resources.
             closed: called by ``close`` at the end.
+            linger: called by ``close`` first, while the background tasks still run.
         """
         self._subject = subject
         self._acquire = acquire
         self._begin = begin
         self._hand_over = hand_over
         self._closed = closed
+        self._linger = linger
         self._tasks: list[asyncio.Task[None]] = []
         self._affinity = Affinity(subject)
         self._stack = AsyncExitStack()
@@ -122,6 +125,8 @@ class Lifecycle:
                 await self._stop()
 
     async def _stop(self) -> None:
+        if self._linger is not None:
+            await self._linger()
         for task in self._tasks:
             task.cancel()
         if self._tasks:

@@ -126,6 +126,10 @@ if TYPE_CHECKING:
 
 _log = get_logger(__name__)
 
+_SUCCESSOR_WAIT_S = 5.0
+"""How long a stopping node keeps serving the partitions whose other replicas are all loading.
+Docker kills a container after 10 s, so a longer wait is for `cluster can-stop`."""
+_SUCCESSOR_POLL_S = 0.1
 _TRANSFER_S = 2.0
 """How long a node that stops tries to transfer its leaderships, in each of two rounds."""
 _TRANSFER_POLL_S = 0.02
@@ -192,6 +196,7 @@ class Node(KeepsFormerNames):
             "this node",
             acquire=self._acquire,
             begin=self._begin,
+            linger=self._await_successors,
             hand_over=self._leave_cluster,
             closed=lambda: _log.info("node_stopped", node=self.node_id),
         )
@@ -649,6 +654,12 @@ class Node(KeepsFormerNames):
         and the next call waits for it.
         """
         await self._lifecycle.close()
+
+    async def _await_successors(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_SUCCESSOR_WAIT_S):
+                while self.failure is None and self._controller.awaits_successors():
+                    await asyncio.sleep(_SUCCESSOR_POLL_S)
 
     async def _leave_cluster(self) -> None:
         """Tell the other nodes that this one leaves, and hand its leaderships to them."""

@@ -47,6 +47,7 @@ from quorumlog.partition.uploaded import UploadedRecords
 from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
+from quorumlog.replication.readiness import KEY_INDEX, Backlog
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached, peeking
 from quorumlog.runtime.logger import get_logger
@@ -110,7 +111,8 @@ class PartitionKeyIndex:
         """Not this index itself, because its pages stay in the cache after it is closed."""
         self.lookups = KeyLookups(replica, self._index, self._appends)
         self._stall = ""
-        """Why the index has last failed to advance, as the end of an error message; or empty."""
+        """Why the index has last failed to advance, or empty."""
+        self._has_more_steps = False
         self._is_closing = False
         self._damage: DamagedIndex | None = None
         """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
@@ -189,18 +191,45 @@ class PartitionKeyIndex:
                 finally:
                     self._damage = None  # not earlier, or a read could find the store empty
                 self._note_build()
+                self.replica.readiness.state_discarded()
             if await self._add_uploaded():
-                through, parse = self.replica.applied_index, self._appends.versions_of
-                await self._executor.run(partial(self._index.advance, through, parse))
-                self._stall = ""
+                await self._add_applied()
         except DamagedIndex as error:
             self._damage = error
         except QuorumlogError as error:
             # The next call tries again.
-            self._stall = f". It cannot continue: {error}"
+            self._stall = str(error)
             _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
         finally:
             self._advancing = None
+            self._has_more_steps = False
+
+    async def _add_applied(self) -> None:
+        """In steps, because the indexes of all partitions share one thread."""
+        index, through = self._index, self.replica.applied_index
+        is_step = True
+        step = partial(index.advance, through, self._appends.versions_of, is_step)
+        while True:
+            covered_index, discards = index.covered_index, index.discards
+            await self._executor.run(step)
+            self._stall = ""
+            if index.discards != discards:
+                self._note_build()
+                self.replica.readiness.state_discarded()
+            if not covered_index < index.covered_index < through:
+                return
+            self._has_more_steps = True
+
+    @property
+    def backlog(self) -> Backlog | None:
+        """What the index lacks of the applied batches; None if calls by key need not wait."""
+        index, replica = self._index, self.replica
+        gap = replica.applied_index - index.covered_index
+        can_use_log = gap <= _MAX_GAP and not index.lacks_older
+        if gap <= 0 or (self._stall and can_use_log):
+            return None
+        done = replica.log.end_offset - index.missing_records
+        return Backlog(KEY_INDEX, done, replica.high_watermark.value, self._stall)
 
     def maintain(self) -> None:
         """Flush, merge or convert the store in the background, as far as that is due."""
@@ -208,6 +237,8 @@ class PartitionKeyIndex:
             self._maintaining = asyncio.ensure_future(self._maintain())
 
     def _needs_maintenance(self) -> bool:
+        if self._has_more_steps:
+            return False  # a build merges its runs by itself, and many at once
         is_usable = self._damage is None and self._uploaded.is_known
         return is_usable and self._index.needs_maintenance(asyncio.get_running_loop().time())
 
@@ -274,9 +305,9 @@ class PartitionKeyIndex:
                     if self._index.covered_index <= covered:
                         await asyncio.sleep(_RETRY_S)
         except TimeoutError:
+            stall = f". It cannot continue: {self._stall}" if self._stall else ""
             raise Unavailable(
-                f"{INDEX_IS_BUILT}: {self._index.covered_index} of {wanted} batches are done"
-                f"{self._stall}"
+                f"{INDEX_IS_BUILT}: {self._index.covered_index} of {wanted} batches are done{stall}"
             ) from None
 
     async def read(

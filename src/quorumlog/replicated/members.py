@@ -114,6 +114,7 @@ class Roster:
         return Member(name, host, int(port), MemberState.ALIVE, tags)
 
 
+_NO_RESPONSE = "the other nodes do not respond in time"
 _CHECK_INTERVAL_S: Final = 0.05
 
 
@@ -168,12 +169,12 @@ class MemberChanges:
         Raises Unavailable after ``timeout_s``. This node then remains leader, unless there is
         another one.
         """
-        replica.transfer_leadership(target)
-
-        async def is_led() -> bool:
-            return replica.core.leader_id == target
-
-        await _until_done(is_led, timeout_s)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await replica.transfer_when_ready(target)
+        except TimeoutError:
+            missing = _still_applies(target) if replica.is_loading_on(target) else _NO_RESPONSE
+            raise Unavailable(f"not completed within {timeout_s} s: {missing}") from None
 
     # -- one step ------------------------------------------------------------------------------
 
@@ -187,6 +188,8 @@ class MemberChanges:
         voters = tuple(each for each in members.voters if each not in same)
         learners = tuple(each for each in members.learners if each not in same)
         if new_member in members.learners:
+            if not self._leader_replica().may_succeed(new_member):
+                raise Unavailable(_still_applies(new_member))
             target = Members((*voters, new_member), learners)
         else:
             target = Members(members.voters, (*learners, new_member))
@@ -221,6 +224,10 @@ class MemberChanges:
         return replica
 
 
+def _still_applies(node: NodeId) -> str:
+    return f"{name_of(node)} is still applying the log"
+
+
 async def _until_done(step: Callable[[], Awaitable[bool]], timeout_s: float) -> None:
     """Repeat ``step`` until it returns True. It is repeated after Unavailable as well.
 
@@ -241,5 +248,5 @@ async def _until_done(step: Callable[[], Awaitable[bool]], timeout_s: float) -> 
                     last = error
                 await asyncio.sleep(_CHECK_INTERVAL_S)
     except TimeoutError:
-        missing = last or "the other nodes do not respond in time"
+        missing = last or _NO_RESPONSE
         raise Unavailable(f"not completed within {timeout_s} s: {missing}") from last

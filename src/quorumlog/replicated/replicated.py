@@ -494,7 +494,8 @@ class Replicated:
         ):
             return
         for voter in replica.core.members.voters:
-            if replica.answers(voter) and not self._reachability.is_unreachable(voter):
+            is_able = replica.answers(voter) and replica.may_succeed(voter)
+            if is_able and not self._reachability.is_unreachable(voter):
                 with contextlib.suppress(QuorumlogError):
                     replica.transfer_leadership(voter)
                 return
@@ -517,7 +518,7 @@ class Replicated:
         if replica is None or not replica.serving:
             return
         others = (node_id for node_id in replica.core.members.voters if node_id != self._node_id)
-        target = next((node_id for node_id in others if self._peers.connected(node_id)), None)
+        target = min(filter(self._peers.connected, others), key=replica.is_loading_on, default=None)
         if target is not None:
             with contextlib.suppress(QuorumlogError):
                 await self._changes.transfer_to(replica, target, _TRANSFER_S)

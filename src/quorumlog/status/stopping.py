@@ -5,6 +5,9 @@ replica *counts* for that if it is in sync (:mod:`quorumlog.status.reports.repli
 node has reported, and its disk works. The replicas that count must also hear each other, because
 they may have to elect a leader.
 
+A replica that is loading does not count yet (:mod:`quorumlog.replication.readiness`). One that is
+stuck does, because waiting would not help, but the last ready replica of its group has to stay.
+
 An unknown state is an obstacle. So is a group with one or two replicas, which always needs all of
 them, unless the caller accepts that.
 """
@@ -33,6 +36,11 @@ MAX_LISTED: Final = 100
 MAX_ACTIONS: Final = 5
 
 METADATA_NAME: Final = "metadata"
+
+WAY_OUT_IF_STUCK: Final = (
+    "Correct the cause. If the replica still does not load, restart its node, or move the replica "
+    "to another one with `quorumlog cluster move`."
+)
 
 _ACCEPT: Final = (
     "Waiting does not help with fewer than three replicas. Give them three, or accept the "
@@ -92,8 +100,11 @@ def check_stop(
     stop = _Stop(metadata, states, disk_faults, node)
     for name, group, nodes in stop.groups():
         view = states.view(group)
+        unready: list[_Cause] = []
         if view is not None and stop.keeps_majority(view):
-            continue
+            unready = stop.unready(group, view)
+            if not unready:
+                continue
         if allow_unavailable and stop.always_interrupts(view, nodes):
             check.unavailable_count += 1
             if len(check.unavailable) < MAX_LISTED:
@@ -101,7 +112,7 @@ def check_stop(
             continue
         check.obstacle_count += 1
         if len(check.obstacles) < MAX_LISTED:
-            causes = stop.causes(group, view, nodes)
+            causes = unready or stop.causes(group, view, nodes)
             check.obstacles.append(Obstacle(name, ", ".join(cause.reason for cause in causes)))
             check.actions += (cause.action for cause in causes if cause.action)
     check.actions = list(dict.fromkeys(check.actions))[:MAX_ACTIONS]
@@ -155,6 +166,25 @@ class _Stop:
                 for leader in counting
             )
         return self._verdicts[view]
+
+    def unready(self, group: RaftGroupId, view: GroupView) -> list[_Cause]:
+        """The loading replicas that prevent the stop, in a group that keeps its majority."""
+        loading = self._states.loading.get(group)
+        if not loading or not any(map(self._stops, view.voting)):
+            return []
+        counting = self._counting(view)
+        ready = [node for node in counting if node not in loading]
+        stuck = [node for node in counting if node in loading and loading[node].error]
+        if view.is_majority([*ready, *stuck]) and (ready or any(map(self._stops, loading))):
+            return []
+        return [
+            _Cause(
+                f"{self._names(node)} {loading[node].describe()}",
+                WAY_OUT_IF_STUCK if node in stuck else "",
+            )
+            for node in counting
+            if node in loading
+        ]
 
     def always_interrupts(self, view: GroupView | None, nodes: Sequence[NodeId]) -> bool:
         """Whether the group would have no majority even if all its other replicas counted."""

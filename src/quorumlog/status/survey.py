@@ -236,6 +236,7 @@ class GroupSurvey:
             held_back[:MAX_GROUPS],
             recovering[:MAX_CLOSED],
             self._unheard_s(),
+            self._host.readiness.loading(),
         )
 
     async def _led_groups_of(
@@ -268,6 +269,7 @@ def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
         [*earlier.held_back, *later.held_back],
         [*earlier.recovering, *later.recovering],
         later.unheard_s,
+        later.loading,
     )
 
 

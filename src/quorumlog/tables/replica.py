@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from quorumlog.errors import OutcomeUnknown, Unavailable
+from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.ports import Clock
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -62,6 +62,8 @@ class TableReplica:
         self.inherited_revision = 0
         """While it leads: later revisions are from its own term."""
         self.courier = Courier(name, group, targets)
+        self.failure = ""
+        """Why the last read of the log has failed, or empty."""
         self._name = name
         self._new_courier = partial(Courier, name, group, targets)
         self._clock = clock
@@ -130,7 +132,12 @@ class TableReplica:
             return True
         async with self._reading:
             if not self.notice_leader():
-                await self._read_chunk()
+                try:
+                    await self._read_chunk()
+                except QuorumlogError as error:
+                    self.failure = str(error)
+                    raise
+                self.failure = ""
         return self.notice_leader()
 
     def notice_leader(self) -> bool:

@@ -102,7 +102,7 @@ class Holders:
     def hand_over(self, replica: Replica) -> None:
         """Transfer the leadership, if this node has it and there is a better leader."""
         better = self.better_leaders(replica) if replica.serving else []
-        able = [node for node in better if replica.answers(node)]
+        able = [node for node in better if replica.answers(node) and replica.may_succeed(node)]
         if not able:
             self._hand_overs.pop(replica.group, None)
             return

@@ -87,12 +87,20 @@ class DrainReconciler:
                 _log.debug("leadership_not_drained_yet", group=replica.group, error=str(error))
         return _POLL_S if led else None
 
+    def awaits_successor(self, replica: Replica) -> bool:
+        """Whether ``replica`` leads and is ready, and has a successor once that has loaded."""
+        if not replica.serving or not any(map(replica.answers, replica.loading_peers())):
+            return False
+        is_ready = replica.readiness.check() is None
+        return is_ready and self.successor_of(replica, must_lead=True) is None
+
     def successor_of(self, replica: Replica, *, must_lead: bool = False) -> NodeId | None:
         """The voter that should take over the group of ``replica``, which this node leads.
 
-        Its node must be up, and its replica must answer. Nodes that the others can reach and that
-        can read its objects are preferred, then the replica with the longest log, then the order of
-        the replicas. With ``must_lead``, a draining node is chosen if there is no other."""
+        Its node must be up, and its replica must answer and be ready. Nodes that the others can
+        reach and that can read its objects are preferred, then the replica with the longest log,
+        then the order of the replicas. With ``must_lead``, a draining node is chosen if there is no
+        other."""
         leadership = replica.core.leadership
         if leadership is None:
             return None
@@ -106,6 +114,8 @@ class DrainReconciler:
             takes_part = self._is_alive(voter) and replica.answers(voter)
             is_draining = not self._metadata.may_lead(voter)
             if progress is None or not takes_part or (is_draining and not must_lead):
+                continue
+            if not replica.may_succeed(voter):
                 continue
             is_unreachable = self._is_unreachable(voter)
             if is_unreachable and needs_reachable:

@@ -7,6 +7,9 @@ stores no state: each call compares the assignment with the configuration in the
 leader continues where this one stopped, and a new assignment takes effect during a reassignment.
 Before its first step, a leader confirms that its metadata is not older than that of earlier ones.
 
+The voters change only when the new ones are ready, and one of the final voters could lead at once
+(:mod:`quorumlog.replication.readiness`).
+
 A new replica copies only while its disk has room. Otherwise the leader takes it out of the group,
 has its partial copy deleted, and waits.
 
@@ -138,6 +141,9 @@ class ReassignmentReconciler:
         self._reported: dict[RaftGroupId, tuple[int, int]] = {}
         """For each Raft group, the last completion that the metadata has accepted: the index of the
         reassignment in the metadata, and that of the configuration in the partition's log."""
+        self._copied_at: dict[RaftGroupId, tuple[Members, float]] = {}
+        """The switches that wait for readiness, and when the new voters were first seen with the
+        log."""
 
     async def reconcile(self) -> float | None:
         """Take the next possible step of every reassignment."""
@@ -165,6 +171,8 @@ class ReassignmentReconciler:
             progress[replica.group] = self._reconcile_group(
                 replica, partition, may_begin=catching_up < MAX_CATCHING_UP
             )
+        for group in self._copied_at.keys() - progress.keys():
+            del self._copied_at[group]
         self._report([each.report for each in progress.values() if each.report is not None])
         is_complete = all(each.is_complete for each in progress.values())
         return None if is_complete and self._reporting is None else _POLL_S
@@ -216,6 +224,9 @@ class ReassignmentReconciler:
             return _MoveState(is_complete=False)
         # The switch makes voters of the learners. They have their copies, and need no more room.
         is_switch = step is not None and set(step.voters) != set(members.voters)
+        if step is not None and is_switch and not self._are_ready(replica, step):
+            # It copies nothing, and a replica that is stuck must not hold up other moves.
+            return _MoveState(is_complete=False)
         if new_voters and not is_switch:
             verdict = self._verdict_on(partition)
             is_copying = set(new_voters) <= set(members.learners)
@@ -237,6 +248,22 @@ class ReassignmentReconciler:
                 return _MoveState(is_complete=False)
             _change_members(replica, step)
         return _MoveState(is_complete=False, is_catching_up=is_catching_up)
+
+    def _are_ready(self, replica: Replica, switch: Members) -> bool:
+        """Whether the new voters of ``switch`` are ready, and any voter that is up."""
+        group, host = replica.group, self._host
+        new_voters = [node for node in switch.voters if node not in replica.core.members.voters]
+        config = self._metadata.topic_of(group).config
+        if config.table or config.key_index:
+            # An empty replica has nothing to load, so a report from before the copy says nothing.
+            known, copied_at = self._copied_at.get(group, (None, 0.0))
+            if known != switch:
+                copied_at = host.clock.monotonic_s()
+                self._copied_at[group] = switch, copied_at
+            if any((host.last_contact_at(node) or copied_at) <= copied_at for node in new_voters):
+                return False
+        up = (node for node in switch.voters if self._takes_part(replica, node))
+        return all(map(replica.may_succeed, new_voters)) and any(map(replica.may_succeed, up))
 
     def _wait_for_room(self, replica: Replica, partition: PartitionInfo, verdict: Verdict) -> None:
         """Stop the copies that may not continue. A partial copy would keep its room from other

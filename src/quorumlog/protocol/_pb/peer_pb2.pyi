@@ -235,7 +235,7 @@ class ReplicaStatesRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaStatesReply(_message.Message):
-    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s")
+    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s", "loading")
     class Replica(_message.Message):
         __slots__ = ("node", "state", "lag_records", "lag_bytes")
         NODE_FIELD_NUMBER: _ClassVar[int]
@@ -287,19 +287,34 @@ class ReplicaStatesReply(_message.Message):
         key: str
         value: float
         def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
+    class Loading(_message.Message):
+        __slots__ = ("group", "state", "done", "total", "error")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        STATE_FIELD_NUMBER: _ClassVar[int]
+        DONE_FIELD_NUMBER: _ClassVar[int]
+        TOTAL_FIELD_NUMBER: _ClassVar[int]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        state: str
+        done: int
+        total: int
+        error: str
+        def __init__(self, group: _Optional[int] = ..., state: _Optional[str] = ..., done: _Optional[int] = ..., total: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
     LED_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     HELD_BACK_FIELD_NUMBER: _ClassVar[int]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_FIELD_NUMBER: _ClassVar[int]
     UNHEARD_S_FIELD_NUMBER: _ClassVar[int]
+    LOADING_FIELD_NUMBER: _ClassVar[int]
     led: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Led]
     closed: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Closed]
     held_back: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.HeldBack]
     clock: str
     recovering: _containers.RepeatedScalarFieldContainer[int]
     unheard_s: _containers.ScalarMap[str, float]
-    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ...) -> None: ...
+    loading: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Loading]
+    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ..., loading: _Optional[_Iterable[_Union[ReplicaStatesReply.Loading, _Mapping]]] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("topic",)

@@ -8,7 +8,8 @@ that are in sync. Here, it waits for a majority, and the time limits how long wr
 another replica stops.
 
 A leader learns only with a delay that a replica has closed or lost its data. So the report of the
-replica's own node takes precedence.
+replica's own node takes precedence. It also says whether the replica is *loading*, which is
+independent of its state (:mod:`quorumlog.replication.readiness`).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -17,6 +18,7 @@ from enum import StrEnum
 from typing import Final
 
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.replication.readiness import Backlog
 from quorumlog.replication.replica import Replica
 from quorumlog.status.reports.bucket import MAX_REASON_CHARACTERS
 from quorumlog.status.reports.held_back import HeldBack
@@ -110,6 +112,7 @@ class NodeReport:
     """The groups whose replica has lost data, and has no full vote yet."""
     unheard_s: Mapping[NodeId, float] = field(default_factory=dict)
     """The nodes whose heartbeats do not arrive, and for how long."""
+    loading: Mapping[RaftGroupId, Backlog] = field(default_factory=dict)
 
 
 class ReplicaStates:
@@ -127,7 +130,11 @@ class ReplicaStates:
                     # A deposed leader may not know of its successor yet.
                     if known is None or known[0] < term:
                         self._views[group] = term, led.view
+        self.loading: dict[RaftGroupId, dict[NodeId, Backlog]] = {}
+        """The replicas that are not ready to lead."""
         for node, report in reports.items():
+            for group, backlog in report.loading.items():
+                self.loading.setdefault(group, {})[node] = backlog
             for group in report.recovering:
                 self._correct(group, node, ReplicaState.BEHIND, _RECOVERING)
             for group, reason in report.closed.items():
@@ -258,6 +265,16 @@ def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
         ],
         recovering=report.recovering,
         unheard_s={str(node): silent_s for node, silent_s in report.unheard_s.items()},
+        loading=[
+            peer_pb2.ReplicaStatesReply.Loading(
+                group=group,
+                state=state,
+                done=done,
+                total=total,
+                error=error[:MAX_REASON_CHARACTERS],
+            )
+            for group, (state, done, total, error) in report.loading.items()
+        ],
     )
 
 
@@ -281,7 +298,11 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
     ]
     recovering = [RaftGroupId(group) for group in reply.recovering]
     unheard_s = {NodeId(peer): silent_s for peer, silent_s in reply.unheard_s.items()}
-    return NodeReport(led, closed, reply.clock, held_back, recovering, unheard_s)
+    loading = {
+        RaftGroupId(entry.group): Backlog(entry.state, entry.done, entry.total, entry.error)
+        for entry in reply.loading
+    }
+    return NodeReport(led, closed, reply.clock, held_back, recovering, unheard_s, loading)
 
 
 def _view_of(leader: NodeId, entry: peer_pb2.ReplicaStatesReply.Led) -> GroupView:
