@@ -52,6 +52,7 @@ from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import MAX_POSITIONS, Limits
+from quorumlog.broker.response_memory import LATE_S
 from quorumlog.errors import (
     ConditionFailed,
     HistoryLost,
@@ -191,7 +192,7 @@ class LogService:
             cursor.search = Search.of(request.search)
         max_bytes = 0 if request.omit_batches else self._limits.response_bytes(request.max_bytes)
         wait_s = min(request.max_wait_ms / 1000, self._limits.max_wait_s)
-        with holds.until_sent(self._memory, caller) as hold:
+        with holds.until_sent(self._memory, caller, holds.purpose_of(caller, self._gate)) as hold:
             return self._message_of(await cursor.read(hold, max_bytes, wait_s), cursor)
 
     async def Consume(
@@ -233,7 +234,8 @@ class LogService:
     ) -> AsyncIterator[quorumlog_pb2.ConsumeSelectedResponse]:
         from quorumlog.api.reading.selection_stream import SelectionStream
 
-        return SelectionStream(self._broker, self._limits).responses(requests)
+        purpose = holds.purpose_of(caller, self._gate)
+        return SelectionStream(self._broker, self._limits, purpose).responses(requests)
 
     async def _consume(
         self,
@@ -249,6 +251,7 @@ class LogService:
         cursor = await self._cursor(request, topic_id)
         principal = self._gate.principal_of(caller)
         allowance_bytes = request.allowance_bytes or sys.maxsize
+        paid_bytes = 0
         while True:
             size_bytes = min(max_bytes, allowance_bytes)
             if rates.are_set:
@@ -266,10 +269,16 @@ class LogService:
                 if sent_bytes > allowance_bytes:
                     yield message.heartbeat(cursor.offset, withheld_bytes=sent_bytes)
                     return
-                if rates.are_set:
-                    turn = rates.book_read(principal, [(topic, read_bytes)])
+                if rates.are_set and (read_bytes > paid_bytes or not paid_bytes):
+                    turn = rates.book_read(principal, [(topic, read_bytes - paid_bytes)])
+                    paid_bytes = read_bytes
+                    if turn.wait_s > LATE_S and self._memory.is_pool_full:
+                        # Others need the memory, so the records are read again when they are due.
+                        message, read_bytes, sent_bytes = message.heartbeat(cursor.offset), 0, 0
+                        hold.release()
                     while await turn.is_later_than(heartbeat_s):
                         yield message.heartbeat(cursor.offset)
+                paid_bytes = max(paid_bytes - read_bytes, 0)
                 stream.hand_over(hold)
                 yield message
             cursor.offset = message.next_offset

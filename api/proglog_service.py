@@ -124,18 +124,22 @@ class ProglogService:
         # If the topic is deleted and created again, these offsets have other records.
         topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
         memory, limits = self._broker.response_memory, self._limits
+        unsent: deque[proglog_pb2.ConsumeResponse] = deque()
         while True:
             with CallHold(memory) as hold:
                 read = partial(self._fetch_from, topic_id, hold, offset)
                 fetch = await hold.read(read, offset, limits.fetch_bytes, limits.heartbeat_s)
                 slices, next_offset = await held_slices(memory, hold, fetch, offset)
                 del fetch
-                while slices:
-                    # Only the encoding of a response remains while it waits for the client.
-                    unsent = deque(_responses(slices.popleft()))
-                    while unsent:
-                        yield unsent.popleft()
-            offset = max(offset, next_offset)
+                if not slices:
+                    offset = max(offset, next_offset)
+                with memory.spare(partial(_drop, slices, unsent, hold)):
+                    while slices:
+                        # Only the encoding of a response remains while it waits for the client.
+                        unsent.extend(_responses(slices.popleft()))
+                        while unsent:
+                            offset = unsent[0].record.offset + 1
+                            yield unsent.popleft()
 
     async def GetServers(
         self, request: proglog_pb2.GetServersRequest, caller: Caller
@@ -232,6 +236,12 @@ def _acknowledgements(answered: list[Submission]) -> Iterator[proglog_pb2.Produc
         if outcome.cancelled() or outcome.exception() is not None:
             raise error_of(outcome)
         yield proglog_pb2.ProduceResponse(offset=outcome.result().base_offset)
+
+
+def _drop(slices: deque[PageSlice], unsent: deque[proglog_pb2.ConsumeResponse], hold: Hold) -> None:
+    slices.clear()
+    unsent.clear()
+    hold.release()
 
 
 def _responses(records: PageSlice) -> Iterator[proglog_pb2.ConsumeResponse]:

@@ -135,7 +135,8 @@ class RecordsService:
             for partition in starts:
                 reader.add(partition, At(cursor[partition]) if partition in cursor else Earliest())
             while (taken := await reader.take()) is not None:
-                yield _response(taken, unsent, topic_id)
+                with self._broker.response_memory.spare(reader.drop):
+                    yield _response(taken, unsent, topic_id)
                 while reads_added and partition_count < metadata.partition_count(topic):
                     reader.add(partition_count, Earliest())
                     partition_count += 1

@@ -59,7 +59,7 @@ class Services(MethodTable):
         ``problems`` asks nodes for the conditions that need an operator."""
         tenants = Tenants(gate, broker.known_metadata)
         node = f"node {name} (release {release})"
-        super().__init__(gate, requests, node, tenants, broker.admission)
+        super().__init__(gate, requests, node, tenants, broker.admission, broker.response_memory)
         self._broker = broker
         self.limits = limits
         relay = LeaderRelay(broker, calls)

@@ -191,11 +191,23 @@ class TableService:
         return await self._serve("History", request, lambda table, message: table.history(message))
 
     async def Watch(self, request: pb.WatchRequest, caller: Caller) -> pb.WatchResponse:
-        response: pb.WatchResponse = await self._serve(
-            "Watch", request, lambda table, message: table.watch(message), request.wait_ms
-        )
-        with holds.until_sent(self._broker.response_memory, caller) as hold:
-            hold.keep(response.ByteSize())
+        async def watch() -> pb.WatchResponse:
+            return await self._serve(
+                "Watch", copy(request), lambda table, message: table.watch(message), request.wait_ms
+            )
+
+        purpose = holds.purpose_of(caller, self._gate)
+        with holds.until_sent(self._broker.response_memory, caller, purpose) as hold:
+            response = await watch()
+            size_bytes = response.ByteSize()
+            if not hold.may_keep(size_bytes):
+                request.start_revision = response.events[0].revision
+                request.topic_id = response.topic_id
+                del response
+                await hold.reserve(size_bytes)
+                response = await watch()
+                size_bytes = response.ByteSize()
+            hold.keep(size_bytes)
         allows = self._denials("Watch", request, caller)
         if allows is None:
             return response

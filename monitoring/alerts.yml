@@ -48,6 +48,14 @@ groups:
           summary: "Some partitions have replicas that are missing or not in sync."
           description: "See `quorumlog cluster status`. Do not stop further nodes."
 
+      - alert: QuorumlogReplicasLoading
+        expr: sum by (job) (quorumlog_loading_replicas) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some replicas have been loading their tables or key indexes for a long time."
+          description: "`quorumlog cluster status` shows how far they are, or why they cannot continue."
+
       - alert: QuorumlogTwoReplicas
         expr: sum by (job) (quorumlog_two_replica_partitions) > 0
         for: 30m

@@ -511,18 +511,15 @@ class Replica:
     async def transfer_when_ready(self, target: NodeId) -> None:
         """Transfer leadership as soon as ``target`` is ready, and return when it leads. The caller
         sets a timeout. Raises as :meth:`propose`, and InvalidArgument."""
-        while self.serving and not self.may_succeed(target):
-            await asyncio.sleep(_TRANSFER_POLL_S)
-        if self.core.leader_id != target:
-            self.transfer_leadership(target)
-        has_declined = False
+        is_due = True
         while self.core.leader_id != target:
-            await asyncio.sleep(_TRANSFER_POLL_S)
-            if not self.may_succeed(target):
-                has_declined = True  # its report was still on the way
-            elif has_declined and self.serving and not self.transferring:
-                has_declined = False
+            if self.serving and not self.may_succeed(target):
+                # Also after an attempt: it has declined while its report was on the way.
+                is_due = True
+            elif is_due:
+                is_due = False
                 self.transfer_leadership(target)
+            await asyncio.sleep(_TRANSFER_POLL_S)
 
     def give_up_leadership(self) -> None:
         """Transfer leadership, if this node leads and another voter can take over."""

@@ -61,6 +61,16 @@ class PlainRecords(NamedTuple):
         rest = self._replace(offsets=self.offsets[count:], encoded=self.encoded[len(encoded) :])
         return first, rest
 
+    def within(self, max_bytes: int) -> "PlainRecords | None":
+        """Return some of the first records with at most this size, or None."""
+        records = self
+        while len(records.encoded) > max_bytes:
+            count = len(records.offsets) * max_bytes // len(records.encoded)
+            if not count:
+                return None
+            records, _ = records.split(count)
+        return records
+
 
 async def held_slices(
     memory: ResponseMemory, hold: Hold, fetch: Fetch, start: int, end: int | None = None
@@ -72,7 +82,7 @@ async def held_slices(
     next_offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
     # Also without slices: a long run of removed records must not block other tasks.
     await defer_if_long(Work.READ)
-    async with memory.converting(fetch):
+    async with memory.converting(len(fetch.data)):
         try:
             for records in fetched_slices(fetch, start, end):
                 if size_bytes >= _MAX_EXPANSION * max(hold.granted_bytes, SMALL_BYTES):

@@ -26,7 +26,7 @@ from quorumlog.api.reading.partition_cursor import PartitionCursor
 from quorumlog.api.serving.request_reader import RequestReader
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.response_memory import CallHold, Hold
+from quorumlog.broker.response_memory import CallHold, Hold, Purpose
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
@@ -49,7 +49,8 @@ wait for the decompression of gigabytes."""
 class SelectionStream:
     """One call of ConsumeSelected. The replica sees it as a ``SelectingReader``."""
 
-    def __init__(self, broker: Broker, limits: Limits) -> None:
+    def __init__(self, broker: Broker, limits: Limits, purpose: Purpose = "read") -> None:
+        self._purpose = purpose
         self._broker = broker
         self._limits = limits
         self._selectors: SelectorIndex[None] = SelectorIndex()
@@ -92,7 +93,7 @@ class SelectionStream:
                 self._has_caught_up = False
                 while not self._has_caught_up:
                     self._skip_to(partition.offset)
-                    with CallHold(self._broker.response_memory) as hold:
+                    with CallHold(self._broker.response_memory, purpose=self._purpose) as hold:
                         yield await self._next_response(number, end, hold)
                     # The read and the send may both have finished at once.
                     await defer_if_long(Work.READ)
@@ -183,7 +184,7 @@ class SelectionStream:
         # Checked after the fetch, whose error is better: it names the new leader.
         if self._is_interrupted:
             raise NotLeader("this node's replica of the partition has changed")
-        async with self._broker.response_memory.converting(fetched):
+        async with self._broker.response_memory.converting(len(fetched.data)):
             batches, offset = await self._selected(bytes(fetched.without_holes(offset)), offset)
         self._cursor.offset = offset
         if offset >= end:

@@ -2,7 +2,7 @@
 
 A partition with a backlog has a task, which reads with memory from the node's budget. At its end,
 it waits in ``shared_tails.py`` instead. Either way it has one result ready at a time, and continues
-when that is taken.
+when that is taken. What a slow caller has not taken can be dropped, and is then read again.
 """
 
 import asyncio
@@ -74,7 +74,10 @@ class TopicReader:
         self._follow = follow
         self._wanted = wanted
         self._shares_tails = follow and wanted is None
-        self._unfinished: set[int] = set()
+        self._unfinished: dict[int, Start | int] = {}
+        """Where each partition continues after the records that were taken."""
+        self._ends: dict[int, int] = {}
+        self._has_dropped = False
         self._waiting: set[Tail] = set()
         self._ready: deque[_Ready] = deque()
         self._held_back: list[Callable[[], None]] = []
@@ -86,13 +89,34 @@ class TopicReader:
         self._tasks = Tasks()
 
     def add(self, partition: int, start: Start) -> None:
-        self._unfinished.add(partition)
+        self._unfinished[partition] = start
         if self._shares_tails:
             self._tails.add_reader(self._topic_id, partition)
-        self._tasks.start(self._run(partition, start), "read")
+        if not self._has_dropped:
+            self._tasks.start(self._run(partition, start), "read")
+
+    def drop(self) -> None:
+        """Free the records that are not taken, and read nothing until the next :meth:`take`."""
+        self._has_dropped = True
+        self._error = None  # it comes again, after the records before it
+        for tail in self._waiting:
+            self._tails.cancel(tail, self._receive)
+        self._waiting.clear()
+        self._ready.clear()
+        self._held_back.clear()
+        self._shared.release()
+        self._tasks.cancel()
+
+    def rewind(self, partition: int, offset: int) -> None:
+        """After :meth:`drop`, for a reader that follows: return taken records again."""
+        self._unfinished[partition] = offset
 
     async def take(self) -> list[PlainRecords] | None:
         """Return the records for one response, none when a heartbeat is due, or None at the end."""
+        if self._has_dropped:
+            self._has_dropped = False
+            for partition, start in self._unfinished.items():
+                self._tasks.start(self._run(partition, start), "read")
         while self._held_back:
             self._held_back.pop()()
         if not self._ready and self._error is None and not self._is_at_end():
@@ -110,13 +134,10 @@ class TopicReader:
         return None if self._is_at_end() else []
 
     async def aclose(self) -> None:
-        for tail in self._waiting:
-            self._tails.cancel(tail, self._receive)
+        self.drop()
         if self._shares_tails:
             for partition in self._unfinished:
                 self._tails.remove_reader(self._topic_id, partition)
-        self._ready.clear()
-        self._shared.release()
         await self._tasks.close()
 
     def _is_at_end(self) -> bool:
@@ -129,6 +150,7 @@ class TopicReader:
         while self._ready and (not taken or len(self._ready[0].records.encoded) <= room_bytes):
             records, resume = self._ready.popleft()
             taken.append(records)
+            self._unfinished[records.partition] = records.next_offset
             room_bytes -= len(records.encoded)
             if reads_ahead:
                 resume()
@@ -172,16 +194,17 @@ class TopicReader:
         """An ``int`` is an offset that is known to be valid."""
         find = partial(self._relay.find_offset, self._topic, partition, topic_id=self._topic_id)
         try:
-            end = None if self._follow else await find(Latest())
+            if not self._follow and partition not in self._ends:
+                self._ends[partition] = await find(Latest())
             offset = start if isinstance(start, int) else await find(start)
-            offset = await self._read(partition, offset, end)
+            offset = await self._read(partition, offset, self._ends.get(partition))
         except Exception as error:
             self._fail(partition, error)
             return
         if self._follow:
             self._wait_at(partition, offset)
             return
-        self._unfinished.remove(partition)
+        del self._unfinished[partition]
         if self._is_at_end():
             self._wakeup.notify()
 
@@ -211,7 +234,10 @@ class TopicReader:
                 if slices and self._wanted is None:
                     reported = slices[-1].offsets[-1] + 1
                 is_small = hold.size_bytes <= UNCOUNTED_BYTES
-                await self._deliver_slices(slices, partition, hold)
+                try:
+                    await self._deliver_slices(slices, partition, hold)
+                finally:
+                    slices.clear()  # the traceback of a cancellation may outlive the hold
             is_due = self._wanted is None or offset == end or now_s() >= reported_s + _PROGRESS_S
             if offset > reported and is_due:
                 await self._deliver(PlainRecords(partition, offset)).wait()

@@ -13,7 +13,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -31,6 +31,7 @@ from quorumlog.access.callers import (
 )
 from quorumlog.access.gate import Gate
 from quorumlog.errors import Unauthenticated
+from quorumlog.net.accepted_sockets import AcceptedSockets
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
 
@@ -45,11 +46,12 @@ class GrpcCaller(Caller):
     Create it in the task of its call. In other tasks, ``CALL_DETAILS`` may belong to another call.
     """
 
-    __slots__ = ("_address", "_details", "_is_relayed", "_method", "context")
+    __slots__ = ("_address", "_details", "_is_relayed", "_method", "_sockets", "context")
 
     GONE = grpc.aio.BaseError
 
-    def __init__(self, context: Any, method: str) -> None:
+    def __init__(self, context: Any, method: str, sockets: AcceptedSockets | None = None) -> None:
+        self._sockets = sockets
         self.context = context
         self._method = method
         self._details = CALL_DETAILS.get()
@@ -133,6 +135,12 @@ class GrpcCaller(Caller):
     def remaining_s(self) -> float:
         remaining_s: float | None = self.context.time_remaining()
         return super().remaining_s() if remaining_s is None else remaining_s
+
+    def closer(self) -> Callable[[], None] | None:
+        if self._sockets is None:
+            return None
+        peer = self.context.peer() if self._is_relayed else self.address()
+        return partial(self._sockets.shut_down, peer)
 
     def after_response(self, callback: Callable[[], None]) -> None:
         self.context.add_done_callback(lambda _: callback())

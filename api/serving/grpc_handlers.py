@@ -9,6 +9,7 @@ To *admit* a caller is to check, by the rule of the method, that it may call the
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from typing import Any, Final
 
@@ -17,11 +18,13 @@ import grpc
 from quorumlog.access.call_rules import rule_of
 from quorumlog.access.checked_call import CheckedCall
 from quorumlog.access.gate import Gate
-from quorumlog.api.serving.duplex import AwaitedMessages, Messages, Send
+from quorumlog.api.serving.duplex import AwaitedMessages, Messages
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
 from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
 from quorumlog.api.serving.methods import Method, MethodTable
+from quorumlog.broker.response_memory import UNCOUNTED_BYTES
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
+from quorumlog.net.accepted_sockets import AcceptedSockets
 from quorumlog.net.channels import TARGET_KEY, reader_of
 from quorumlog.net.rpc_status import status_of
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
@@ -42,18 +45,21 @@ class GrpcHandlers:
         replication: grpc.GenericRpcHandler | None = None,
         listener: StreamListener | None = None,
         relay: GrpcRelay | None = None,
+        sockets: AcceptedSockets | None = None,
     ) -> None:
         """``replication`` serves the stream between nodes, which decodes its messages itself.
         Clients can move the messages of duplex methods to the port of ``listener``. ``relay`` takes
-        the calls of clients that name another node."""
+        the calls of clients that name another node. With ``sockets``, a stalled client can lose its
+        connection."""
         listener = listener or StreamListener()
         self._handlers = {
-            path: handler_of(method, listener) for path, method in table.methods.items()
+            path: handler_of(method, listener, sockets) for path, method in table.methods.items()
         }
         self._replication = replication
         self._gate = table.gate
         self._methods = table.methods
         self._relay = relay
+        self._sockets = sockets
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler for a call, or None for an unknown method. gRPC calls this at the
@@ -65,20 +71,22 @@ class GrpcHandlers:
             method = self._methods[details.method]
             target = header_in(details.invocation_metadata, TARGET_KEY)
             if target and method.is_for_clients and not self._relay.is_this_node(target):
-                return _relaying(self._relay, method, target)
+                return _relaying(self._relay, method, target, self._sockets)
         if handler is not None or self._replication is None:
             return handler
         unchecked = self._replication.service(details)
         return _admitting(unchecked, details.method, self._gate) if unchecked else None
 
 
-def handler_of(method: Method, listener: StreamListener) -> Any:
+def handler_of(
+    method: Method, listener: StreamListener, sockets: AcceptedSockets | None = None
+) -> Any:
     """Return the gRPC handler for ``method``, of the kind that fits its streams."""
     path = method.path
 
     async def unary(encoded: bytes, context: Any) -> Any:
         try:
-            return await method.unary(encoded, _begin_call(context, method))
+            return await method.unary(encoded, _begin_call(context, method, sockets))
         except QuorumlogError as error:
             await abort(context, error, path)
 
@@ -88,12 +96,12 @@ def handler_of(method: Method, listener: StreamListener) -> Any:
             return encoded
 
         try:
-            await method.stream(receive, _writer_of(context), _begin_call(context, method))
+            await method.stream(receive, _writer_of(context), _begin_call(context, method, sockets))
         except QuorumlogError as error:
             await abort(context, error, path)
 
     async def duplex(unused: object, context: Any) -> None:
-        await _serve_duplex(method, context, listener)
+        await _serve_duplex(method, context, listener, sockets)
 
     if method.is_duplex:
         return grpc.stream_stream_rpc_method_handler(duplex)
@@ -111,7 +119,7 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     await context.abort(*status_of(error, localized))
 
 
-def _writer_of(context: Any) -> Send:
+def _writer_of(context: Any) -> Callable[[bytes], Awaitable[None]]:
     """A write that waits for flow control fails when the caller cancels, before gRPC cancels the
     handler. gRPC would log that error as a bug of the server."""
 
@@ -124,18 +132,20 @@ def _writer_of(context: Any) -> Send:
     return write
 
 
-def _begin_call(context: Any, method: Method) -> GrpcCaller:
+def _begin_call(context: Any, method: Method, sockets: AcceptedSockets | None) -> GrpcCaller:
     """Return the caller, for whose connection the task of the call works from now on."""
-    caller = GrpcCaller(context, method.path)
+    caller = GrpcCaller(context, method.path, sockets)
     caller.accept_relay(method.gate)
     CLIENT.set(caller.address())
     return caller
 
 
-async def _serve_duplex(method: Method, context: Any, listener: StreamListener) -> None:
+async def _serve_duplex(
+    method: Method, context: Any, listener: StreamListener, sockets: AcceptedSockets | None
+) -> None:
     """Serve a call with streams in both directions. If the caller asks for it in its metadata,
     offer to continue on plain TCP, which is faster (``net/tcp_streams/``)."""
-    caller = _begin_call(context, method)
+    caller = _begin_call(context, method, sockets)
     is_admitted = False
 
     # The method calls this only after it has admitted the caller.
@@ -144,7 +154,9 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
         is_admitted = True
         if not any(key == METADATA_KEY for key, _ in context.invocation_metadata() or ()):
             return AwaitedMessages(reader_of(context), _writer_of(context))
-        stream = SwitchingStream(reader_of(context), context.write, is_caller=False)
+        stream = SwitchingStream(
+            reader_of(context), _writer_of(context), is_caller=False, buffered_bytes=UNCOUNTED_BYTES
+        )
         stack.enter_context(closing(stream))
         # The result is None only for a call in clear text, also if the caller shows no certificate.
         needs_tls = caller.certificate() is not None
@@ -162,11 +174,13 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
             await abort(context, error, method.path)
 
 
-def _relaying(relay: GrpcRelay, method: Method, target: str) -> Any:
+def _relaying(
+    relay: GrpcRelay, method: Method, target: str, sockets: AcceptedSockets | None
+) -> Any:
     """Return a handler that admits the caller, and leaves all further checks to ``target``."""
 
     async def serve(unused: object, context: Any) -> None:
-        caller = GrpcCaller(context, method.path)
+        caller = GrpcCaller(context, method.path, sockets)
         try:
             CheckedCall(method.gate, method.path, rule_of(method.path), caller)
             await relay.serve(method, target, caller)

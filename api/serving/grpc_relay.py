@@ -16,6 +16,7 @@ from quorumlog.access.callers import RELAYED_FOR, NodeTokens
 from quorumlog.api.serving.grpc_caller import GrpcCaller
 from quorumlog.api.serving.methods import Method
 from quorumlog.api.serving.relay_budget import RelayBudget
+from quorumlog.broker.response_memory import STALL_S, CallHold, Hold, ResponseMemory, Transfer
 from quorumlog.errors import Overloaded
 from quorumlog.metadata.state import MetadataState
 from quorumlog.net.channels import RELAY_OPTIONS, NodeChannel, reader_of
@@ -24,6 +25,7 @@ from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.wire_errors import clip
+from quorumlog.runtime.scheduler import CLIENT
 from quorumlog.runtime.tasks import is_being_cancelled
 from quorumlog.types import NodeId
 
@@ -55,7 +57,9 @@ class GrpcRelay:
         metadata: MetadataState,
         tokens: NodeTokens,
         certificates: Certificates | None,
+        memory: ResponseMemory,
     ) -> None:
+        self._memory = memory
         self._node_id = node_id
         self._metadata = metadata
         self._tokens = tokens
@@ -71,6 +75,7 @@ class GrpcRelay:
     async def serve(self, method: Method, target: str, caller: GrpcCaller) -> None:
         """Relay the call of an admitted ``caller`` until its end. Raises RelayFailed."""
         client, context = caller.address(), caller.context
+        CLIENT.set(client)
         credentials = caller.credentials(method.gate.node_tokens)._replace(origin=client)
         options = {
             "metadata": (*self._tokens.on_behalf_of(credentials), (RELAYED_FOR, client)),
@@ -85,7 +90,7 @@ class GrpcRelay:
                     request = await reader_of(context)()
                     if request is None:
                         raise _not_relayed(target, "the call has no request")
-                    stack.enter_context(self._budget.message(client, len(request)))
+                    stack.enter_context(self._hold_for(request))
                     # On the wire, a unary call is a stream with one response.
                     call = self._channel(target).unary_stream(method.path)(request, **options)
             except Overloaded as error:
@@ -93,9 +98,9 @@ class GrpcRelay:
             stack.callback(call.cancel)
             try:
                 if method.is_duplex:
-                    await self._copy_both_ways(call, context, client)
+                    await self._copy_both_ways(call, caller)
                 else:
-                    await self._copy(call, context, client)
+                    await self._copy_responses(call, caller)
             except grpc.aio.AioRpcError as error:
                 raise _failure_of(error, target) from None
             except Overloaded as error:
@@ -123,18 +128,18 @@ class GrpcRelay:
             self._channels[target] = NodeChannel(target, RELAY_OPTIONS, self._certificates)
         return self._channels[target].current()
 
-    async def _copy_both_ways(self, call: Any, context: Any, client: str) -> None:
+    async def _copy_both_ways(self, call: Any, caller: GrpcCaller) -> None:
         async def copy_requests() -> None:
             # If the call has ended, the reader of its responses gets the status.
             with suppress(grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
-                await self._copy(context, call, client)
+                await self._copy_requests(caller, call)
                 await call.done_writing()
 
         await call.wait_for_connection()
         # The client waits for this header before its first request. It offers no stream port.
-        await context.send_initial_metadata(((METADATA_KEY, "none"),))
+        await caller.context.send_initial_metadata(((METADATA_KEY, "none"),))
         requests = asyncio.create_task(copy_requests())
-        responses = asyncio.create_task(self._copy(call, context, client))
+        responses = asyncio.create_task(self._copy_responses(call, caller))
         try:
             await asyncio.wait([requests, responses], return_when=asyncio.FIRST_COMPLETED)
             if not responses.done():
@@ -145,12 +150,41 @@ class GrpcRelay:
             responses.cancel()
             await asyncio.gather(requests, responses, return_exceptions=True)
 
-    async def _copy(self, source: Any, sink: Any, client: str) -> None:
-        read = reader_of(source)
-        while (message := await read()) is not None:
-            with self._budget.message(client, len(message)):
-                await sink.write(message)
-            del message  # the next one may take long
+    async def _copy_requests(self, caller: GrpcCaller, call: Any) -> None:
+        read = reader_of(caller.context)
+        while (request := await read()) is not None:
+            with self._hold_for(request):
+                await call.write(request)
+            del request  # the next one may take long
+
+    def _hold_for(self, request: bytes) -> Hold:
+        """The request is in memory already, so waiting for room would save nothing."""
+        hold = CallHold(self._memory, purpose="request")
+        if not hold.may_keep(len(request)):
+            raise Overloaded("too many relayed requests are unread")
+        return hold
+
+    async def _copy_responses(self, call: Any, caller: GrpcCaller) -> None:
+        read, close = reader_of(call), caller.closer()
+        while (response := await read()) is not None:
+            size_bytes = len(response)
+            with CallHold(self._memory) as hold:
+                if not hold.may_keep(size_bytes):
+                    del response
+                    call.cancel()
+                    # Only a client that has had its turn finds room when it retries.
+                    await hold.reserve(size_bytes, 2 * STALL_S)
+                    raise Overloaded("too many responses are unread: call again from the last one")
+                with Transfer(self._memory, size_bytes * hold.COPIES, close):
+                    await _write(caller.context, response)
+            del response  # the next one may take long
+
+
+async def _write(context: Any, response: bytes) -> None:
+    try:
+        await context.write(response)
+    except grpc.aio.InternalError:
+        raise RelayFailed("the client has left") from None
 
 
 def _failure_of(error: grpc.aio.AioRpcError, target: str) -> RelayFailed:

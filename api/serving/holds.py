@@ -6,22 +6,22 @@ allowance *pushes* its responses, and a paused consumer may leave one in gRPC fo
 other consumers must not wait for it.
 """
 
+import math
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from quorumlog.access.callers import Caller
-from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, CallHold, Hold, ResponseMemory
+from quorumlog.access.gate import Gate
+from quorumlog.broker.response_memory import CallHold, Hold, Purpose, ResponseMemory
 from quorumlog.errors import Overloaded
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.scheduler import CLIENT
 
 _PUSH_WAIT_S: Final = 1.0
 """A stream that its client reopens waits at most this long for memory."""
-_MAX_PUSHED_BYTES: Final = POOL_BYTES + 8 * 1024 * 1024
-"""With this much in use, such a stream pushes no records to a consumer that is behind."""
-_MAX_SEPARATE_BYTES: Final = 96 * 1024 * 1024
-"""With this much in use, streams share their owner. Otherwise a client could stop all replays."""
+MAX_WAIT_S: Final = 20.0
+"""A unary call, which has no heartbeats, waits at most this long for memory."""
 
 
 class RequestAgain(Overloaded):
@@ -47,7 +47,7 @@ class StreamHolds:
 
     def next_hold(self, topic: str | None) -> Hold:
         """With ``topic``, it does not delay the client's other topics."""
-        return _requested(self._memory, self._scope, topic)
+        return CallHold(self._memory, (CLIENT.get(), self._scope, topic))
 
     def hand_over(self, hold: Hold) -> None:
         """The response of ``hold`` is about to be sent."""
@@ -73,17 +73,14 @@ class _KeptOpen(StreamHolds):
     """Pushes to a caller that may read its streams in any order, and may not retry."""
 
     def next_hold(self, topic: str | None) -> Hold:
-        if self._memory.used_bytes >= _MAX_SEPARATE_BYTES:
-            return super().next_hold(topic)
-        # The use may rise while the stream waits for records.
-        return CallHold(self._memory, ceiling_bytes=_MAX_SEPARATE_BYTES + POOL_BYTES)
+        return CallHold(self._memory)
 
 
 class _Reopened(StreamHolds):
     """Pushes to a Python client of release 0.4 or 0.5. It opens a stream only when it has room, so
     the first records count as requested."""
 
-    _ceiling_bytes = MAX_BYTES
+    _ceiling_bytes = math.inf
 
     def next_hold(self, topic: str | None) -> Hold:
         if not self.may_end:
@@ -95,7 +92,23 @@ class _Reopened(StreamHolds):
 
     def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:
         self.may_end = self.may_end or size_bytes > 0
-        self._ceiling_bytes = _MAX_PUSHED_BYTES if is_behind else MAX_BYTES
+        # With a third of the account in use, it pushes nothing to a consumer that is behind.
+        self._ceiling_bytes = self._memory.limit_bytes // 3 if is_behind else math.inf
+
+
+class _UnaryHold(CallHold):
+    __slots__ = ()
+
+    async def reserve(self, max_bytes: int, timeout_s: float | None = None) -> int:
+        granted_bytes = await super().reserve(max_bytes, timeout_s or MAX_WAIT_S)
+        if not granted_bytes:
+            raise Overloaded("too many responses are unread: send the same request again")
+        return granted_bytes
+
+
+def purpose_of(caller: Caller, gate: Gate) -> Purpose:
+    is_forwarded = caller.is_forwarded(gate.principal_of(caller), gate.node_tokens)
+    return "nested" if is_forwarded else "read"
 
 
 def for_consume(memory: ResponseMemory, request: pb.ConsumeRequest) -> StreamHolds:
@@ -104,13 +117,14 @@ def for_consume(memory: ResponseMemory, request: pb.ConsumeRequest) -> StreamHol
     # These clients do not name themselves, but always send both fields.
     if request.topic_id and request.methods:
         return _Reopened(memory)
-    return _KeptOpen(memory, "kept open")
+    return _KeptOpen(memory)
 
 
 @contextmanager
-def until_sent(memory: ResponseMemory, caller: Caller) -> Iterator[Hold]:
+def until_sent(memory: ResponseMemory, caller: Caller, purpose: Purpose = "read") -> Iterator[Hold]:
     """The hold of a unary call, which lasts beyond the block until the response is sent."""
-    hold = _requested(memory)
+    scope = None if purpose == "read" else purpose
+    hold = _UnaryHold(memory, (CLIENT.get(), scope, None), purpose=purpose)
     try:
         yield hold
     except BaseException:
@@ -118,7 +132,3 @@ def until_sent(memory: ResponseMemory, caller: Caller) -> Iterator[Hold]:
         raise
     if hold.size_bytes:
         caller.after_response(hold.release)
-
-
-def _requested(memory: ResponseMemory, scope: Hashable = None, topic: str | None = None) -> Hold:
-    return CallHold(memory, (CLIENT.get(), scope, topic))

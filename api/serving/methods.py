@@ -37,6 +37,7 @@ from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
 from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
+from quorumlog.broker.response_memory import CallHold, ResponseMemory, Transfer
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.runtime.admission import MAX_WAIT_S, AdmissionControl, Ticket
 from quorumlog.runtime.logger import get_logger
@@ -52,6 +53,9 @@ _ITEM_FIELDS: Final = ("commands", "keys", "more", "appends", "records", "events
 """The work of a request grows with the length of such a field."""
 _WAIT_SHARE: Final = 0.5
 """A call waits for this share of the time until its deadline. The rest is for its work."""
+
+_SMALL_RESPONSE_BYTES: Final = 16 * 1024
+"""A unary response of this size costs no more memory than its call, and is not counted."""
 
 _Decode = Callable[[bytes], Any]
 
@@ -84,6 +88,7 @@ class Method:
         tenants: Tenants | None = None,
         admission: AdmissionControl | None = None,
         items_field: str = "",
+        memory: ResponseMemory | None = None,
         is_stream: bool,
         is_duplex: bool,
     ) -> None:
@@ -93,6 +98,7 @@ class Method:
         self.handler = handler
         self._decode = decode
         self.gate = gate
+        self._memory = memory or ResponseMemory()
         self._rule = rule_of(path)
         self._requests = requests
         self._tenants = tenants or Tenants(gate)
@@ -137,6 +143,9 @@ class Method:
         answer: bytes = response.SerializeToString()
         if read_from is not None:
             self._rates.book_read(call.principal, [(read_from, len(answer))], is_call=True)
+        if len(answer) > _SMALL_RESPONSE_BYTES:
+            transfer = Transfer(self._memory, len(answer) * CallHold.COPIES, caller.closer())
+            caller.after_response(transfer.end)
         return answer
 
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
@@ -260,6 +269,12 @@ class Method:
             if self._carries_calls:
                 ticket = await self._begin(call, caller, request, size_bytes)
 
+        async def pay(name: str, size_bytes: int) -> None:
+            waits = self._rule.waits
+            turn = rates.book_read(call.principal, [(name, size_bytes)], is_call=not waits)
+            if waits:  # otherwise its next request waits
+                await turn.wait()
+
         if self.is_duplex:
             decode = self._decode if self._rule.checks_itself else checked
             has_cost = self._costs is not None and self._costs.cost is not None
@@ -272,6 +287,7 @@ class Method:
             # Also without quotas, because one may be set while the stream is open.
             read_from = await self._take_turn(call, caller, argument, len(only))
             ticket = await self._begin(call, caller, argument, len(only))
+        close = caller.closer()
         async with AsyncExitStack() as stack:
             stack.callback(end_call)
             responses = await stack.enter_async_context(aclosing(self.handler(argument, caller)))
@@ -279,13 +295,10 @@ class Method:
                 end_call()
                 encoded = response.SerializeToString()
                 del response  # the client may take long
-                if read_from is not None and rates.are_set:
-                    turn = rates.book_read(
-                        call.principal, [(read_from, len(encoded))], is_call=not self._rule.waits
-                    )
-                    if self._rule.waits:  # otherwise its next request waits
-                        await turn.wait()
-                await messages.send(encoded)
+                with Transfer(self._memory, len(encoded) * CallHold.COPIES, close):
+                    if read_from is not None and rates.are_set:
+                        await pay(read_from, len(encoded))
+                    await messages.send(encoded)
                 del encoded  # so may the next response
 
 
@@ -304,6 +317,7 @@ class MethodTable:
         node: str = "this node",
         tenants: Tenants | None = None,
         admission: AdmissionControl | None = None,
+        memory: ResponseMemory | None = None,
     ) -> None:
         """``node`` names this node and its release in errors."""
         self.methods: dict[str, Method] = {}
@@ -312,6 +326,7 @@ class MethodTable:
         self.requests = requests or RequestMetrics()
         self.admission = admission or AdmissionControl()
         self.undecodable = 0
+        self._memory = memory or ResponseMemory()
         self._node = node
         self._limit = RateLimit(_LOG_INTERVAL_S)
 
@@ -334,6 +349,7 @@ class MethodTable:
                 self.gate,
                 self.requests,
                 tenants=self.tenants,
+                memory=self._memory,
                 admission=self.admission,
                 items_field=_items_field(request),
                 is_stream=method.server_streaming,

@@ -154,6 +154,11 @@ class EncodedRecords(Sequence[VersionedRecord]):
         self._size_bytes += size_bytes
 
     @property
+    def size_bytes(self) -> int:
+        """The plain size of the batches that were added."""
+        return self._size_bytes
+
+    @property
     def encoded(self) -> Iterator[EncodedRecord]:
         return chain.from_iterable(starmap(zip, self._parts))
 

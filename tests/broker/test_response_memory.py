@@ -3,7 +3,6 @@
 import asyncio
 
 from quorumlog.broker.response_memory import (
-    MAX_BYTES,
     OWNER_BYTES,
     POOL_BYTES,
     SMALL_BYTES,
@@ -26,7 +25,7 @@ async def test_no_owner_gets_the_whole_pool_and_each_gets_one_response_beyond_it
 async def test_waiting_owners_are_served_in_rotation_and_a_cancelled_one_keeps_nothing():
     memory, served = ResponseMemory(), []
     others = Hold(memory)
-    others.keep(MAX_BYTES)
+    others.keep(memory.limit_bytes)
 
     async def read(owner):
         with Hold(memory, owner) as hold:
@@ -36,7 +35,7 @@ async def test_waiting_owners_are_served_in_rotation_and_a_cancelled_one_keeps_n
     tasks = [asyncio.create_task(read(owner)) for owner in "xaaabb"]
     await settle()
     tasks[0].cancel()
-    others.keep(MAX_BYTES - (1 << 20))
+    others.keep(memory.limit_bytes * 5 // 8 - 1)
     await asyncio.wait(tasks)
     assert "".join(served) == "ababa"
     assert (memory.used_bytes, memory.waiting) == (others.size_bytes, 0)

@@ -4,7 +4,7 @@ from uuid import uuid4
 
 import pytest
 
-from quorumlog.broker.response_memory import MAX_BYTES, Hold
+from quorumlog.broker.response_memory import Hold
 from quorumlog.eventstore import NewEvent
 from support.group_members import send
 from support.plain_calls import reason_of
@@ -132,12 +132,10 @@ async def test_a_subscription_with_much_to_read_waits_for_memory(topic, node, ca
     call = calls("ReadEvents", topic=topic, follow=True)
     await call.read()
     with Hold(memory) as others:
-        others.keep(MAX_BYTES)
+        others.keep(memory.limit_bytes)
         await append()
-        assert await next_positions() == [0]
-        await append()
-        await until(lambda: memory.waiting == 1)
-    assert await next_positions() == [1]
+        await until(lambda: (memory.waiting, memory.used_bytes) == (1, memory.limit_bytes))
+    assert await next_positions() == [0]
 
 
 async def test_a_read_by_correlation_id_ends_with_the_position_of_the_store(client, topic, calls):

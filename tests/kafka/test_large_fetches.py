@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, Hold
+from quorumlog.broker.response_memory import POOL_BYTES, Hold
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.replication.replica import Replica
 from support.brokers import Brokers
@@ -72,7 +72,7 @@ async def test_responses_shrink_with_the_budget_but_not_those_at_the_end():
         others = Hold(memory)
         others.keep(POOL_BYTES)
         assert await fetch_all(wire) == [[(0, VALUE)], [], [], []]
-        others.keep(MAX_BYTES)
+        others.keep(memory.limit_bytes)
         await wire.produce("t", batch_of(b"new"), partition=1)
         assert list(map(records_in, await wire.fetch("t", 0, 1))) == [[], [(1, b"new")]]
         others.release()

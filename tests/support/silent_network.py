@@ -7,11 +7,14 @@ import asyncio
 import socket
 import subprocess
 import sys
+from functools import partial
 from http import HTTPStatus
 
+from quorumlog.broker.response_memory import ResponseMemory
 from quorumlog.net.http_server.messages import HttpLimits, Response
 from quorumlog.net.http_server.server import HttpServer
 from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.node.ports.http_memory import HttpMemory
 
 
 def set_loopback(state: str) -> None:
@@ -37,7 +40,7 @@ async def main(limit_s: float) -> None:
         await loop.create_connection(lambda: TcpConnection(1), *streams.getsockname())
         for _ in range(2)
     ]
-    server = HttpServer(http, stream, HttpLimits())
+    server = HttpServer(http, stream, HttpLimits(), partial(HttpMemory, ResponseMemory()))
     with socket.create_connection(http.getsockname()) as caller:
         caller.sendall(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
         await has_begun.wait()

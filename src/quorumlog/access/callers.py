@@ -148,6 +148,10 @@ class Caller:
         """The time until the deadline of the call, if the caller has sent one."""
         return inf
 
+    def closer(self) -> Callable[[], None] | None:
+        """Return a function that closes the caller's connection, if the node may do that."""
+        return None
+
     def after_response(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the response of a unary call has left the node's memory. The
         handler calls this last, in the task of the call."""

@@ -139,7 +139,7 @@ class Broker:
         self._controller = controller
         self._membership = membership
         self.storage = Storage(self._metadata)
-        self.response_memory = ResponseMemory()
+        self.response_memory = ResponseMemory(host.budgets.response_bytes)
         self.converted_bytes = 0
         """The sum of the bodies that were converted for the setting ``compression``. That has no
         pauses, so a caller with many batches lets other tasks run as this grows."""

@@ -337,7 +337,7 @@ class Fetcher:
         key = (id(fetch), methods)
         shared = self._translations.get(key)
         if shared is None:
-            async with self._memory.converting(fetch):
+            async with self._memory.converting(len(fetch.data)):
                 result = await translated(fetch, methods, max_bytes)
             # With `fetch`, so that no other object gets its id.
             shared = self._translations.put(key, (fetch, result))

@@ -1,38 +1,32 @@
 """The calls of ``EventService``, on the log that Python's event stores use too."""
 
-from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from typing import Final
 
 from quorumlog.access.callers import Caller
 from quorumlog.api.reading.topic_reader import ReadServices
 from quorumlog.api.serving import holds
-from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, UNCOUNTED_BYTES, CallHold, Hold
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
-    TimedOut,
     TopicRecreated,
 )
 from quorumlog.eventstore.event_types import checked_types
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.translation import conditions, conflict_of, is_event, stream_key
 from quorumlog.gateway.event_messages import message_of, record_of
+from quorumlog.gateway.event_stream import MAX_EVENTS, EventStream
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, parse_topic_id, text_of
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import ABSENT, Start, VersionedRecord
+from quorumlog.types import ABSENT, Start
 
-MAX_EVENTS: Final = 1000
-"""The most events of an append, or of a page of a stream."""
 _MAX_TYPES: Final = 1000
 _MAX_CHECKED_IDS: Final = 1000
 _NO_STREAM: Final = -1
-_CEILING_BYTES: Final = MAX_BYTES // 2
-"""A read holds memory while it fetches from the leader, which may be this node and need more."""
 
 
 class EventCalls:
@@ -102,7 +96,7 @@ class EventCalls:
             response.version = last.version
         return response
 
-    async def read(self, request: pb.ReadEventsRequest) -> AsyncGenerator[pb.ReadEventsResponse]:
+    async def open_stream(self, request: pb.ReadEventsRequest) -> EventStream:
         if len(request.types) > _MAX_TYPES:
             raise InvalidArgument(
                 f"a request may name {_MAX_TYPES} types, not {len(request.types)}"
@@ -115,32 +109,7 @@ class EventCalls:
         )
         reader, topic_id = await self._open_reader(request)
         chosen.prepare_subscription(reader)
-
-        def response(position: int, events: Sequence[pb.Event] = ()) -> pb.ReadEventsResponse:
-            return pb.ReadEventsResponse(
-                events=events,
-                next_position=position,
-                topic_id=topic_id,
-                is_caught_up=position >= reader.end_offset,
-            )
-
-        try:
-            yield response(reader.offset)
-            while request.follow or reader.offset < reader.end_offset:
-                with CallHold(self._memory, ceiling_bytes=_CEILING_BYTES) as hold:
-                    records = iter(await self._next_records(reader, hold))
-                    is_full = True
-                    while is_full:
-                        events, is_full = await _take_events(records, chosen, hold)
-                        yield response(
-                            events[-1].position + 1 if is_full else reader.offset, events
-                        )
-                    del records, events
-                    may_lag = request.follow and hold.size_bytes > UNCOUNTED_BYTES
-                while may_lag and not await self._memory.wait_for_room(self._heartbeat_s):
-                    yield response(reader.offset)
-        finally:
-            reader.release()
+        return EventStream(reader, topic_id, chosen, self._memory, self._heartbeat_s)
 
     async def _log(self, topic: str) -> AsyncTopicLog:
         """Return a new log. One that calls shared would fail for ever once a recovery has lost an
@@ -168,32 +137,3 @@ class EventCalls:
                 request.topic, text_of(TopicId(request.topic_id)), text_of(topic_id)
             )
         return await log._open_reader(start, key), topic_id
-
-    async def _next_records(self, reader: TopicReader, hold: Hold) -> Sequence[VersionedRecord]:
-        """The result is empty when a heartbeat is due. A wait for new events holds no memory."""
-        if reader.offset < reader.end_offset:
-            if not await hold.reserve(DEFAULT_FETCH_BYTES, self._heartbeat_s):
-                return ()
-            hold.keep(2 * DEFAULT_FETCH_BYTES)  # the reader is one fetch ahead
-            return await reader.read(wait=False)
-        try:
-            return await reader.read(wait=True, timeout_s=self._heartbeat_s)
-        except TimedOut:
-            return ()
-
-
-async def _take_events(
-    records: Iterator[VersionedRecord], chosen: EventFilter, hold: Hold
-) -> tuple[list[pb.Event], bool]:
-    """Return the events for one response, and whether it is full."""
-    events, size_bytes = [], 0
-    for record in records:
-        await defer_if_long(Work.READ)
-        if chosen.select([record]):
-            events.append(message_of(record))
-            size_bytes += events[-1].ByteSize()
-        if size_bytes >= SMALL_BYTES or len(events) >= MAX_EVENTS:
-            hold.keep(max(hold.size_bytes, size_bytes + DEFAULT_FETCH_BYTES))
-            return events, True
-    hold.keep(max(hold.size_bytes, size_bytes))
-    return events, False

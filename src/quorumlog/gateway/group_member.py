@@ -131,17 +131,42 @@ class GroupMember:
             for number in numbers:
                 reader.add(number, At(self._partitions[number].next_offset))
             while (taken := await reader.take()) is not None:
-                with Hold(self._stream.memory) as hold:
-                    hold.keep(sum(len(each.encoded) for each in taken))
-                    while taken:
-                        await self._send(taken.pop())
+                if taken:
+                    await self._send_all(taken, reader)
 
-    async def _send(self, rest: PlainRecords | None) -> None:
+    async def _send_all(self, unsent: list[PlainRecords], reader: TopicReader) -> None:
+        """``unsent`` has at most one item for each partition."""
         stream = self._stream
-        while rest is not None:
-            records, rest = rest.split(await stream.room())
-            partition = self._partitions[records.partition]
-            partition.next_offset = records.next_offset
-            if records.offsets:
-                receipt = _Receipt(partition, stream.next_id, records.offsets)
-                stream.send(records.encoded, [receipt] * len(records.offsets))
+
+        def count() -> None:
+            hold.keep(sum(len(each.encoded) for each in unsent))
+
+        def drop() -> None:
+            """Keep a few records, or each acknowledgement would cost the read of a batch."""
+            reader.drop()
+            kept = unsent[-1].within(stream.kept_bytes)
+            for each in unsent:
+                if each.offsets:
+                    reader.rewind(each.partition, each.offsets[0])
+            unsent.clear()
+            if kept is not None:
+                reader.rewind(kept.partition, kept.next_offset)
+                unsent.append(kept)
+            count()
+
+        with Hold(stream.memory) as hold, stream.memory.spare(drop):
+            while unsent:
+                count()
+                room = await stream.room()
+                if unsent:
+                    self._send_some(unsent, room)
+
+    def _send_some(self, unsent: list[PlainRecords], room: int) -> None:
+        records, rest = unsent.pop().split(room)
+        if rest is not None:
+            unsent.append(rest)
+        partition = self._partitions[records.partition]
+        partition.next_offset = records.next_offset
+        if records.offsets:
+            receipt = _Receipt(partition, self._stream.next_id, records.offsets)
+            self._stream.send(records.encoded, [receipt] * len(records.offsets))

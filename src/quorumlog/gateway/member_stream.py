@@ -23,6 +23,7 @@ from quorumlog.runtime import checks
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
 
+MAX_MEMBERS: Final = 1000
 MAX_WINDOW: Final = 10_000
 _GROUP_WINDOW: Final = 1000
 _TIMEOUT_MS: Final = 30_000
@@ -91,6 +92,8 @@ class MemberStream:
         )
         self._heartbeat_s = services.limits.heartbeat_s
         self.memory = services.broker.response_memory
+        self.kept_bytes = self.memory.limit_bytes // 4 // MAX_MEMBERS
+        """What a slow member may keep while others need the memory."""
         self._hold = CallHold(self.memory)
         self._requests = requests
         self._unsent: deque[EncodedResponse] = deque()

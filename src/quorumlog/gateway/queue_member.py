@@ -1,13 +1,15 @@
 """A gRPC caller as a consumer of a queue."""
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
-from quorumlog.broker.response_memory import MAX_BYTES, SMALL_BYTES, Hold, ResponseMemory
+from quorumlog.broker.response_memory import LATE_S, SMALL_BYTES, CallHold, Hold, ResponseMemory
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.jobs import rejected, released
 from quorumlog.client.groups.relayed import RelayedJob
-from quorumlog.client.groups.session import ACCEPTED, Session
+from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Session
 from quorumlog.errors import AssignmentLost
 from quorumlog.gateway.member_stream import MemberStream
 from quorumlog.protocol._pb import plain_pb2 as pb
@@ -46,9 +48,8 @@ class QueueMember:
             room = await self._stream.room()
             if session.received:
                 await defer(Work.READ)
-            else:
-                await self._stream.memory.wait_for_room()
-            await self._send(session, room)
+            with CallHold(self._stream.memory) as hold:
+                await self._send(session, room, hold)
 
     def accept(self, receipts: Sequence[RelayedJob]) -> None:
         for job in receipts:
@@ -65,9 +66,25 @@ class QueueMember:
         if self._session is not None and self._session.has_lost_outcomes:
             raise AssignmentLost(self._queue.group)
 
-    async def _send(self, session: Session, room: int) -> None:
+    async def _take(self, session: Session, hold: Hold) -> RelayedJob:
+        """Wait for a job without memory. If there is none for it, give it back, which is no
+        attempt, and ask again with memory."""
+        while True:
+            job = await self._queue.take(RelayedJob)
+            if hold.may_keep(job.size_bytes):
+                return job
+            job.settle(GIVEN_BACK)
+            del job
+            session.give_back_all()
+            await hold.reserve(SMALL_BYTES)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LATE_S):
+                    return await self._queue.take(RelayedJob)
+            hold.release()
+
+    async def _send(self, session: Session, room: int, hold: Hold) -> None:
         """Wait for a job, and send it with those that have arrived too."""
-        jobs = [await self._queue.take(RelayedJob)]
+        jobs = [await self._take(session, hold)]
         encoded = bytearray(_encoded(jobs[0]))
         while (
             session.received
@@ -91,7 +108,7 @@ class _ReadAhead:
         self._sizes: dict[int, int] = {}
 
     def has_room(self) -> bool:
-        is_node_short = self._memory.used_bytes >= MAX_BYTES // 2
+        is_node_short = self._memory.used_bytes >= self._memory.limit_bytes // 2
         return self._hold.size_bytes < _READ_AHEAD_BYTES and not is_node_short
 
     def add(self, sequence: int, size_bytes: int) -> None:

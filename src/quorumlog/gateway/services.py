@@ -14,7 +14,12 @@ from quorumlog.access.callers import Caller, Credentials
 from quorumlog.api.services import Services
 from quorumlog.broker.leader_relay import RETRY_BUDGET_S
 from quorumlog.errors import Closed, Overloaded
-from quorumlog.gateway.member_stream import EncodedResponse, MemberStream, first_request
+from quorumlog.gateway.member_stream import (
+    MAX_MEMBERS,
+    EncodedResponse,
+    MemberStream,
+    first_request,
+)
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.runtime.pool import Pool
 from quorumlog.runtime.tasks import Tasks
@@ -22,12 +27,12 @@ from quorumlog.runtime.threads import to_thread
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
+    from quorumlog.gateway.event_stream import EncodedEvents
     from quorumlog.gateway.events import EventCalls
 
 NewClient = Callable[[Credentials, float], "AsyncClient"]
 """Returns a client that acts for a caller, with this timeout for its calls."""
 
-MAX_MEMBERS: Final = 1000
 _IDLE_SESSIONS: Final = 64
 _MODULES: Final = ("events", "group_member", "queue_member")
 
@@ -85,9 +90,10 @@ class GatewayServices:
 
     async def ReadEvents(
         self, request: pb.ReadEventsRequest, caller: Caller
-    ) -> AsyncIterator[pb.ReadEventsResponse]:
+    ) -> AsyncIterator["EncodedEvents"]:
         with self._sessions.use(await self._prepare(caller)) as session:
-            async with aclosing(session.events.read(request)) as responses:
+            stream = await session.events.open_stream(request)
+            async with aclosing(stream.responses(follow=request.follow)) as responses:
                 async for response in responses:
                     yield response
                     del response  # the next one may wait for memory

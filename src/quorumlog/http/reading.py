@@ -164,11 +164,14 @@ class Reading:
                 # if the page ends here.
                 offset = positions[partition] = positions.pop(partition)
                 self._around_offset = None
+                if not kept_bytes:
+                    await call.reserve(0)  # a stream queues again for each fetch
                 await call.reserve(kept_bytes + MAX_BATCH_BYTES)
                 fetched = await call.pages.batches(
                     self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id, wanted
                 )
-                await call.reserve(kept_bytes + _memory_of(fetched))
+                if not kept_bytes:  # otherwise the next fetch might wait with those in memory
+                    await call.reserve(_memory_of(fetched))
                 stop = self._stops[partition]
                 next_offset, end = fetched.next_offset, fetched.high_watermark
                 slices: Iterable[PageSlice] = _slices(fetched, stop)

@@ -33,6 +33,7 @@ from quorumlog.access.callers import Caller, Credentials
 from quorumlog.access.checked_call import CheckedCall
 from quorumlog.access.needs import HOW_TO_AUTHENTICATE
 from quorumlog.access.quotas import connections
+from quorumlog.broker.response_memory import UNCOUNTED_BYTES, Transfer
 from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.apis import APIS
@@ -94,7 +95,11 @@ class Session:
         self._node = node
         self._closing = closing = Closing(self._stop_waiting)
         self._loop = asyncio.get_running_loop()
+        # Before the holds are created, which belong to the client.
+        self._client = f"kafka:{credentials.origin}:{port}" if port else id(self)
+        token = CLIENT.set(self._client)
         fetches = FetchSession(node.fetch_sessions, node.broker.response_memory)
+        CLIENT.reset(token)
         self._peer = Peer(credentials, Appender(node.broker), fetches, closing, self._loop.time)
         self._stream = stream
         self._needs_permissions = needs_permissions
@@ -119,7 +124,7 @@ class Session:
             EOFError, OSError, TimeoutError: from the connection.
             QuorumlogError: no response can carry it.
         """
-        CLIENT.set(id(self))
+        CLIENT.set(self._client)
         closing = self._closing
         stop_observing = self._node.gate.on_change(self._check_login)
         try:
@@ -196,7 +201,8 @@ class Session:
                 await self._unanswered.wait_for_room()
             # So a client that does not read has few responses in memory, however many it asks for.
             if stream.must_drain:
-                await stream.drain()
+                with self._transfer(UNCOUNTED_BYTES):
+                    await stream.drain()
             self._peer.fetches.hold.release()
             if self._pacing.owed is not None:
                 await self._pacing.pause()
@@ -270,7 +276,11 @@ class Session:
             self._is_in_request = False
         if response is not None:
             await self._unanswered.wait_until_empty()
-            await self._stream.send(response)
+            with self._transfer(sum(map(len, response))):
+                await self._stream.send(response)
+
+    def _transfer(self, size_bytes: int) -> Transfer:
+        return Transfer(self._node.broker.response_memory, size_bytes, self._stream.abort)
 
     def _take_bare_token(self, frame: bytes) -> bytes:
         """After version 0 of SaslHandshake, a frame with the node's answer means success, and the

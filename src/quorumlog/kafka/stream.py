@@ -152,6 +152,11 @@ class Stream(asyncio.Protocol):
         self.must_drain = True
         self._wake()
 
+    def abort(self) -> None:
+        """Close the connection, and drop what is unsent."""
+        self.fail(ConnectionAbortedError())
+        self._transport.abort()
+
     def discard_input(self) -> None:
         """Drop what is unread, and all that arrives from now on. :meth:`fill` raises EOFError."""
         self._is_discarding = True

@@ -186,6 +186,8 @@ class Endpoint:
     port: int
     shared: SharedPort | None = None
     _has_started: bool = False
+    inner_ports: tuple[int, ...] = ()
+    """Where gRPC itself listens behind ``shared``."""
 
     async def start(self) -> None:
         self._has_started = True
@@ -241,7 +243,9 @@ def listen_at(
         clear_port = server.add_insecure_port(f"{INNER_HOST}:0")
         listening = listening_socket(*parse_address(setting, address))
         shared = SharedPort(listening, tls_port=tls_port, clear_port=clear_port)
-        return Endpoint(server, listening.getsockname()[1], shared)
+        return Endpoint(
+            server, listening.getsockname()[1], shared, inner_ports=(tls_port, clear_port)
+        )
     except (OSError, RuntimeError) as error:
         reason = f"{error}: choose an address of this machine"
         if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:

@@ -36,6 +36,7 @@ import random
 import socket
 import ssl
 import uuid
+from functools import partial
 from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple, Self
@@ -93,6 +94,7 @@ from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.ports.access import Access
 from quorumlog.node.ports.clear_text import warn_if_exposed
 from quorumlog.node.ports.http_access import HttpAccess
+from quorumlog.node.ports.http_memory import HttpMemory
 from quorumlog.node.ports.http_port import HttpPaths, address_of, bind_http, console_url, http_tag
 from quorumlog.node.ports.kafka_port import bind_kafka, kafka_advertise
 from quorumlog.node.ports.server import Health, bind_server, load_certificates
@@ -458,7 +460,11 @@ class Node(KeepsFormerNames):
         )
         replication = self._peers.rpc_handler()
         relay = GrpcRelay(
-            self.node_id, self._gate.metadata, self._access.tokens, outgoing(self._certificates)
+            self.node_id,
+            self._gate.metadata,
+            self._access.tokens,
+            outgoing(self._certificates),
+            self._broker.response_memory,
         )
         await self._server.start(
             self._broker,
@@ -570,7 +576,8 @@ class Node(KeepsFormerNames):
 
         paths = HttpPaths(self._scrape, self._server.is_serving, access, new_gateway)
         stack.push_async_callback(paths.close)
-        metrics.http = HttpServer(listening, paths.respond, limits, context)
+        new_memory = partial(HttpMemory, self._broker.response_memory)
+        metrics.http = HttpServer(listening, paths.respond, limits, new_memory, context)
         stack.push_async_callback(metrics.http.close)
         if access.has_api:
             self._console_url = console_url(self.http_address, self.address, context is not None)
@@ -656,10 +663,12 @@ class Node(KeepsFormerNames):
         await self._lifecycle.close()
 
     async def _await_successors(self) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_SUCCESSOR_WAIT_S):
-                while self.failure is None and self._controller.awaits_successors():
-                    await asyncio.sleep(_SUCCESSOR_POLL_S)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _SUCCESSOR_WAIT_S
+        while loop.time() < deadline:
+            if self.failure is not None or not self._controller.awaits_successors():
+                return
+            await asyncio.sleep(_SUCCESSOR_POLL_S)
 
     async def _leave_cluster(self) -> None:
         """Tell the other nodes that this one leaves, and hand its leaderships to them."""

@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
-from quorumlog.broker.response_memory import MAX_BYTES, POOL_BYTES, Hold
+from quorumlog.broker.response_memory import POOL_BYTES, Hold, ResponseMemory
 from quorumlog.errors import Overloaded
 from quorumlog.local.sessions import Session
 from quorumlog.log.format.compression import readable_methods
@@ -20,7 +20,9 @@ from support.requests import produce, values_of
 
 LOG = "/quorumlog.v1.Log/"
 VALUES = [bytes([number]) * 600_000 for number in range(3)]
-RESPONSE_BYTES = 601_000
+RESPONSE_BYTES = 2 * 601_000
+"""With the copy that gRPC keeps."""
+LIMIT_BYTES = ResponseMemory().limit_bytes
 
 
 @pytest.fixture
@@ -40,6 +42,7 @@ async def memory(cluster):
 def others(memory):
     """The hold of stalled consumers, which have the whole pool."""
     with Hold(memory) as hold:
+        hold.client = "others"
         hold.keep(POOL_BYTES)
         yield hold
 
@@ -107,7 +110,7 @@ async def test_a_paused_consumer_does_not_stop_another_one_of_its_client(cluster
         assert await replay(cluster, topic_id=0) == VALUES
 
 
-@pytest.mark.parametrize("used_bytes", [2 * POOL_BYTES, MAX_BYTES - POOL_BYTES])
+@pytest.mark.parametrize("used_bytes", [2 * POOL_BYTES, LIMIT_BYTES // 2])
 async def test_other_clients_do_not_end_the_stream_of_a_stub(cluster, others, used_bytes):
     others.keep(used_bytes)
     assert await replay(cluster, methods=0) == VALUES
@@ -120,10 +123,10 @@ async def test_a_stub_may_read_its_streams_in_any_order(cluster, others):
 
 
 async def test_the_stream_of_a_stub_waits_for_memory_and_is_never_ended(cluster, others):
-    others.keep(MAX_BYTES - POOL_BYTES)
+    others.keep(LIMIT_BYTES // 2)
     async with consume(cluster, methods=0) as responses:
         assert values_of(await anext(responses)) == VALUES[:1]
-        others.keep(MAX_BYTES)
+        others.keep(LIMIT_BYTES)
         for _ in range(3):
             assert (await anext(responses)).next_offset == 1
         others.release()
@@ -131,10 +134,11 @@ async def test_the_stream_of_a_stub_waits_for_memory_and_is_never_ended(cluster,
 
 
 async def test_the_streams_of_one_stalled_stub_do_not_take_the_whole_budget(cluster, others):
-    others.keep(MAX_BYTES - 4 * RESPONSE_BYTES)
+    assert await replay(cluster, topic_id=0) == VALUES
+    others.keep(LIMIT_BYTES // 2)
     request = consume_request(cluster, topic_id=0)
     async with asyncio.TaskGroup() as group, asyncio.timeout(1):
-        tasks = [group.create_task(stall(cluster, 1, LOG + "Consume", request)) for _ in range(8)]
+        tasks = [group.create_task(stall(cluster, 1, LOG + "Consume", request)) for _ in range(99)]
         await asyncio.sleep(0.5)
         assert await replay(cluster, topic_id=0) == VALUES
         for task in tasks:
@@ -142,7 +146,7 @@ async def test_the_streams_of_one_stalled_stub_do_not_take_the_whole_budget(clus
 
 
 async def test_a_full_budget_delays_only_replays_and_they_get_heartbeats(cluster, others):
-    others.keep(MAX_BYTES)
+    others.keep(LIMIT_BYTES)
     await LogService(cluster.broker).Produce(produce(b"new"), LOCAL_CALLER)
     async with asyncio.timeout(0.001):
         assert await replay(cluster, offset=3) == [b"new"]
@@ -161,15 +165,19 @@ async def test_a_wait_for_records_holds_no_memory(cluster, memory):
         await waiting
 
 
-async def test_records_that_a_quota_holds_back_count(cluster, memory, others):
+async def test_records_that_a_quota_holds_back_take_no_memory_beyond_the_pool(
+    cluster, memory, others
+):
     limits = [{"name": "read_bytes_s", "value": 50_000}]
     await cluster.propose(set_quota={"subject": "prefix:t", "limits": limits})
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(replay(cluster, offset=2)) for _ in range(8)]
         await asyncio.sleep(0.5)
-        assert 0 < memory.used_bytes - POOL_BYTES <= RESPONSE_BYTES
-        for task in tasks:
-            task.cancel()
+        assert memory.used_bytes == POOL_BYTES
+        began_s = asyncio.get_running_loop().time()
+    assert [task.result() for task in tasks] == [VALUES[2:]] * 8
+    # In virtual time. Each record is paid for once, which takes 12 s.
+    assert 6 * 12 < asyncio.get_running_loop().time() - began_s < 9 * 12
 
 
 @pytest.mark.parametrize("is_stream", [False, True])

@@ -10,7 +10,8 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient, PermissionDenied, QuotaExceeded, Rule, Unauthenticated
-from quorumlog.api.serving import grpc_relay, relay_budget
+from quorumlog.api.serving import grpc_relay
+from quorumlog.broker.response_memory import Hold
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.routing.one_cluster import GET_METADATA, ask_cluster
 from quorumlog.client.transport import LOG_SERVICE
@@ -186,8 +187,12 @@ async def test_an_older_node_gets_no_relayed_call(site, monkeypatch):
 
 
 async def test_a_response_beyond_the_budget_ends_its_call_with_an_open_outcome(site, monkeypatch):
-    monkeypatch.setattr(relay_budget, "CLIENT_BYTES", 1)
+    monkeypatch.setattr("quorumlog.broker.response_memory.UNCOUNTED_BYTES", 40_000)
+    monkeypatch.setattr(grpc_relay, "STALL_S", 0.01)
+    memory = site.entry.broker.response_memory
     async with through(site, await site.login("large")) as connection:
-        with pytest.raises(Unavailable, match="unread") as ended:
-            await fetch(connection)
+        with Hold(memory) as others:
+            others.keep(memory.limit_bytes)
+            with pytest.raises(Unavailable, match="unread") as ended:
+                await fetch(connection)
     assert not ended.value.is_definite

@@ -1,4 +1,4 @@
-"""The limits of relayed calls and of their unread messages."""
+"""The limits of relayed calls."""
 
 from contextlib import ExitStack
 
@@ -6,8 +6,6 @@ import pytest
 
 from quorumlog.api.serving import relay_budget as limits
 from quorumlog.errors import Overloaded
-
-MIB = 2**20
 
 
 def granted(stack, take, *arguments):
@@ -18,15 +16,6 @@ def granted(stack, take, *arguments):
         except Overloaded:
             return count
     pytest.fail("there is no limit")
-
-
-def test_stalled_clients_leave_one_message_to_each_other_client_up_to_the_limit():
-    budget = limits.RelayBudget()
-    for _ in range(2):
-        with ExitStack() as stack:
-            counts = [granted(stack, budget.message, str(client), 16 * MIB) for client in range(12)]
-            assert counts == [3, 3, 2, *[1] * 8, 0]
-            stack.enter_context(budget.message("0", limits.UNCOUNTED_BYTES))
 
 
 def test_no_client_gets_all_calls():

@@ -8,6 +8,7 @@ import socket
 import ssl
 from contextlib import AsyncExitStack, suppress
 from email.utils import parsedate_to_datetime
+from functools import partial
 from http import HTTPStatus
 
 import pytest
@@ -16,9 +17,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from structlog.testing import capture_logs
 
+from quorumlog.broker.response_memory import ResponseMemory
 from quorumlog.net.http_server import server as server_module
 from quorumlog.net.http_server.messages import HttpLimits, Response, text_response
 from quorumlog.net.http_server.server import HttpServer
+from quorumlog.node.ports.http_memory import HttpMemory
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops
@@ -42,7 +45,9 @@ class Port:
         listening.bind(("127.0.0.1", 0))
         listening.listen()
         self.address = listening.getsockname()
-        self.server = HttpServer(listening, self.respond, HttpLimits(**limits), context)
+        self.memory = ResponseMemory(limits.pop("memory_bytes", 1 << 27))
+        new_memory = partial(HttpMemory, self.memory)
+        self.server = HttpServer(listening, self.respond, HttpLimits(**limits), new_memory, context)
         self.stack.push_async_callback(self.server.close)
 
     async def respond(self, request):
@@ -173,24 +178,25 @@ async def test_a_stream_waits_for_a_slow_caller_and_then_ends(port):
     assert port.held < 100
 
 
-@pytest.mark.parametrize(
-    "stalled", [POST + b"Content-Length: 100\r\n\r\n", GET.replace(b"/a", b"/large")]
-)
-async def test_a_caller_that_stalls_loses_its_memory_to_another_one(port, stalled):
-    port.start(memory_bytes=100, stall_s=30, transfer_s=600)
+LARGE_POST = POST + b"Content-Length: 100000\r\n\r\n"
+
+
+@pytest.mark.parametrize("stalled", [LARGE_POST, GET.replace(b"/a", b"/large")])
+async def test_a_caller_that_stalls_loses_its_memory_to_another_one(port, stalled, monkeypatch):
+    monkeypatch.setattr("quorumlog.broker.response_memory.STALL_S", 30)
+    port.start(memory_bytes=100_000, transfer_s=600)
     await port.call(stalled)
-    await until(lambda: port.server.memory.used_bytes)
-    (slow,) = port.server._connections
-    await until(lambda: slow.waiting_since_s)
-    slow.waiting_since_s -= 30
-    reader, _ = await port.call(POST + b"Content-Length: 2\r\n\r\nab")
+    await until(lambda: port.memory.used_bytes and port.memory._transfers)
+    (slow,) = port.memory._transfers
+    slow.since_s -= 30
+    reader, _ = await port.call(LARGE_POST + bytes(100_000))
     assert await response(reader) == (200, b"POST /a\n")
-    await until(lambda: (port.server.connections, port.server.memory.used_bytes) == (1, 0))
+    await until(lambda: (port.server.connections, port.memory.used_bytes) == (1, 0))
 
 
 async def test_a_body_is_refused_while_handlers_have_all_memory(port):
-    port.start(memory_bytes=3, stall_s=0.01)
-    request = POST + b"Content-Length: 2\r\n\r\nab"
+    port.start(memory_bytes=100_000, memory_wait_s=0.01)
+    request = LARGE_POST + bytes(100_000)
     await port.call(request.replace(b"/a", b"/held"))
     await until(lambda: port.held)
     assert (await response((await port.call(request))[0]))[0] == 503

@@ -147,6 +147,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_loading_replicas{job="quorumlog",instance="a",state="table"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: QuorumlogReplicasLoading
+        exp_alerts:
+          - exp_labels: {job: quorumlog, severity: warning}
+            exp_annotations:
+              summary: "Some replicas have been loading their tables or key indexes for a long time."
+              description: "`quorumlog cluster status` shows how far they are, or why they cannot continue."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_loading_replicas{job="quorumlog",instance="a",state="table"}', values: 1x8 0x51}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: QuorumlogReplicasLoading
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_disk_free_bytes{job="quorumlog",instance="a"}', values: 8192x60}
       - {series: 'quorumlog_disk_size_bytes{job="quorumlog",instance="a"}', values: 100000000x60}
     alert_rule_test:

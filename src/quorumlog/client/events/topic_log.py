@@ -363,6 +363,7 @@ class TopicReader:
         self._ahead: _ReadAhead | None = None
         self._slot: Slot | None = None
         self._is_reading = self._is_released = False
+        self.reads_ahead = True
 
     @property
     def _strays(self) -> "Strays":
@@ -396,6 +397,11 @@ class TopicReader:
         self._is_released = self._is_reading
         if self._slot is not None and not self._is_reading:
             self._slot.feed.leave(self._slot)
+
+    def drop_unread(self) -> None:
+        """Between reads: free the records that have arrived in advance. They are fetched again."""
+        self.release()
+        self._slot = None
 
     @property
     def offset(self) -> int:
@@ -593,7 +599,7 @@ class TopicReader:
             self._fetch_bytes = min(4 * size_bytes, DEFAULT_FETCH_BYTES)
             if fetched.is_filtered and self._wanted is None:
                 self._fetch_bytes = DEFAULT_FETCH_BYTES  # a small search costs as much as a large
-        elif offset < next_offset < self.end_offset:
+        elif self.reads_ahead and offset < next_offset < self.end_offset:
             task = self._client._tasks.start(self._read_ahead(next_offset), "read-ahead")
             self._ahead = _ReadAhead(next_offset, task)
         if self._key is not None:

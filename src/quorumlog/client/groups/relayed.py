@@ -47,6 +47,10 @@ class RelayedJob(Delivery[Any]):
 
     __slots__ = ()
 
+    @property
+    def size_bytes(self) -> int:
+        return self._message.ByteSize()
+
     def drop_record(self) -> None:
         """Keep only what :meth:`settle` needs."""
         job = self._message

@@ -157,7 +157,7 @@ class Session:
         if self._is_receiving and self.error is None:
             self._is_receiving = False
             self._receiving.cancel()
-            self._give_back(self._sequence)
+            self.give_back_all()
             # Otherwise the records of a request in flight would count as failed attempts.
             self._unsent.append(Settlements(abandoned_sequence=self._sequence))
             self._has_unsent.set()
@@ -192,6 +192,7 @@ class Session:
                 asyncio.get_running_loop().call_later(_UNUSED_S, self._give_back, sequence)
                 self._on_records()
                 await asyncio.sleep(0)  # the handlers take their records first
+            del response  # the next request may be far away
 
     def _recently_settled(self) -> int:
         """Update ``_ahead`` from the recent outcomes, and return it."""
@@ -202,6 +203,9 @@ class Session:
         if self._reads_ahead:
             self._ahead = min(sum(count for _, count in settled) // 2, 2 * MAX_OPERATIONS)
         return self._ahead
+
+    def give_back_all(self) -> None:
+        self._give_back(self._sequence)
 
     def _give_back(self, through_sequence: int) -> None:
         """Give back the records of the requests up to this one that no handler has begun."""

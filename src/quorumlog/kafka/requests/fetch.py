@@ -267,7 +267,13 @@ class _Passes:
             remaining_s = began_s + self._longest_wait_s() - now()
             if remaining_s <= 0 or closing.has_begun:
                 break
-            await session.wait(max(remaining_s, _SHORTEST_WAIT_S))
+            if session.hold.is_refused and self._slow and not self._size_bytes:
+                await self._wait_for_memory(min(remaining_s, _SLOW_WAIT_S))
+            elif session.hold.size_bytes:
+                with self._broker.response_memory.spare(self._answer_now):
+                    await session.wait(max(remaining_s, _SHORTEST_WAIT_S))
+            else:
+                await session.wait(max(remaining_s, _SHORTEST_WAIT_S))
             if closing.has_begun:
                 break
             while self._slow:
@@ -278,6 +284,15 @@ class _Passes:
             self._read_ahead()
         else:
             session.read_ahead.begin({}, 0)
+
+    async def _wait_for_memory(self, timeout_s: float) -> None:
+        self._max_bytes = min(self._request.max_bytes, self._call.node.limits.max_fetch_bytes)
+        await self._session.hold.reserve(max(self._max_bytes, 1), max(timeout_s, _SHORTEST_WAIT_S))
+
+    def _answer_now(self) -> None:
+        """Do not keep the records until ``min_bytes`` have arrived."""
+        self._must_answer = True
+        self._session.wake()
 
     def _end_of_pause_s(self, now_s: float) -> float:
         """The earliest time of the first pass."""
@@ -392,7 +407,7 @@ class _Passes:
         steps = outgoing.translate(
             fetched.data, read.offset, max_bytes, log_start=start, takes_zstd=takes_zstd
         )
-        async with self._broker.response_memory.converting(fetched):
+        async with self._broker.response_memory.converting(len(fetched.data)):
             return await self._call.node.in_steps(steps, Work.READ)
 
     def _add(self, read: _Read, parts: list[Buffer], end: int, room_bytes: int) -> None:

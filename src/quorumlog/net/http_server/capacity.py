@@ -1,17 +1,14 @@
-"""Frees connections and memory that slow callers hold.
+"""Frees the connections that slow callers hold, and says how a connection borrows memory.
 
-The server has a limited number of connections and of bytes. A caller that sends or reads slowly
-could keep them for long. So when either runs out, the server *evicts* the connection that has
-waited longest for its caller. A connection whose handler is working is never evicted.
+The server has a limited number of connections. A caller that sends or reads slowly could keep one
+for long. So when they run out, the server *evicts* the connection that has waited longest for its
+caller. A connection whose handler is working is never evicted.
 """
 
 import asyncio
-from collections.abc import Iterable
-from contextlib import suppress
-from http import HTTPStatus
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from typing import Protocol
-
-from quorumlog.net.http_server.messages import HttpLimits, Refusal
 
 
 class Holder(Protocol):
@@ -41,44 +38,18 @@ def evict_slowest(holders: Iterable[Holder], after_s: float) -> float | None:
     return None
 
 
-class Memory:
-    """The bytes that the connections of one server hold."""
+class Memory(Protocol):
+    """The bytes that one connection holds. Each size replaces the one before."""
 
-    def __init__(self, limits: HttpLimits) -> None:
-        self.used_bytes = 0
-        self._limits = limits
-        self._held: dict[Holder, int] = {}
-        self._freed = asyncio.Event()
+    async def reserve(self, size_bytes: int, timeout_s: float, *, is_request: bool) -> bool:
+        """Wait for room, and return whether there is some. ``is_request``: it is for a write."""
 
-    def set(self, holder: Holder, size_bytes: int) -> None:
+    def keep(self, size_bytes: int) -> None:
         """Count memory that is taken already, also beyond the limit."""
-        before = self._held.pop(holder, 0)
-        if size_bytes:
-            self._held[holder] = size_bytes
-        self.used_bytes += size_bytes - before
-        if size_bytes < before:
-            self._freed.set()
 
-    def add(self, holder: Holder, size_bytes: int) -> None:
-        self.set(holder, self._held.get(holder, 0) + size_bytes)
+    def transfer(self, size_bytes: int) -> AbstractContextManager[None]:
+        """For a block that waits for the caller, with this much unsent."""
 
-    async def reserve(self, holder: Holder, size_bytes: int) -> None:
-        """As :meth:`set`, but wait for room. Raises Refusal."""
-        limits = self._limits
-        now = asyncio.get_running_loop().time
-        more_bytes = size_bytes - self._held.get(holder, 0)
-        deadline_s = now() + 2 * limits.stall_s
-        while more_bytes > 0 and self.used_bytes + more_bytes > limits.memory_bytes:
-            if now() >= deadline_s:
-                raise Refusal(
-                    HTTPStatus.SERVICE_UNAVAILABLE,
-                    f"other HTTP requests take the {limits.memory_bytes} bytes that this node has "
-                    "for them: try again, or use another node",
-                )
-            self._freed.clear()
-            # An evicted connection frees its memory when its task ends, which sets the event.
-            wait_s = evict_slowest(self._held, limits.stall_s) or limits.stall_s
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(now() + wait_s, deadline_s)):
-                    await self._freed.wait()
-        self.set(holder, size_bytes)
+
+NewMemory = Callable[[Callable[[], None]], Memory]
+"""Takes the function that closes the connection, for the case that its caller stalls."""

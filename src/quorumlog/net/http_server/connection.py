@@ -21,7 +21,7 @@ from urllib.parse import quote_from_bytes
 
 import h11
 
-from quorumlog.net.http_server.capacity import Memory
+from quorumlog.net.http_server.capacity import NewMemory
 from quorumlog.net.http_server.heads import parse_head
 from quorumlog.net.http_server.messages import (
     Handler,
@@ -52,7 +52,7 @@ class Services(NamedTuple):
 
     handler: Handler
     limits: HttpLimits
-    memory: Memory
+    new_memory: NewMemory
     on_response: Callable[[HTTPStatus], None]
 
 
@@ -89,7 +89,7 @@ class Connection:
         self._socket = accepted
         self._local_host = accepted.getsockname()[0]
         self._remote_host, self._remote_port = remote
-        self._handler, self._limits, self._memory, self._on_response = services
+        self._handler, self._limits, self._new_memory, self._on_response = services
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
         self._has_ended = False
@@ -109,7 +109,8 @@ class Connection:
 
     async def run(self, context: ssl.SSLContext | None) -> None:
         """Serve until the connection ends or exceeds a limit. Closes the socket in any case."""
-        CLIENT.set(id(self))
+        CLIENT.set(f"http:{self._remote_host}:{self._remote_port}")
+        self._memory = self._new_memory(self.evict)
         protocol = _Protocol(self._reader, self._caller_ended)
         try:
             transport, _ = await self._loop.connect_accepted_socket(
@@ -132,7 +133,7 @@ class Connection:
                 await asyncio.wait([closed], timeout=self._limits.transfer_s)
         finally:
             silence.stop()
-            self._memory.set(self, 0)
+            self._memory.keep(0)
             if not closed.done():
                 transport.abort()
             await closed
@@ -176,11 +177,17 @@ class Connection:
                     raise too_large
                 else:
                     body += event.data
-        self._memory.set(self, len(body))
+        self._memory.keep(len(body))
         return bytes(body)
 
     async def reserve(self, size_bytes: int) -> None:
-        await self._memory.reserve(self, size_bytes)
+        is_request, wait_s = self._body_bytes != 0, self._limits.memory_wait_s
+        if not await self._memory.reserve(size_bytes, wait_s, is_request=is_request):
+            raise Refusal(
+                HTTPStatus.SERVICE_UNAVAILABLE,
+                "other callers take the memory that this node has for them: try again, or use "
+                "another node",
+            )
 
     def end_with_caller(self) -> None:
         self._ends_with_caller = True
@@ -295,13 +302,14 @@ class Connection:
             self._unparsed = await self._reader.read(room_bytes)
 
     @asynccontextmanager
-    async def _waiting_for_caller(self) -> AsyncIterator[None]:
+    async def _waiting_for_caller(self, unsent_bytes: int = 0) -> AsyncIterator[None]:
         """Limit the time of a block that depends on the caller, and allow an eviction meanwhile."""
         before_s = self.waiting_since_s
         self.waiting_since_s = before_s or self._loop.time()
         try:
             async with asyncio.timeout(self._limits.transfer_s):
-                yield
+                with self._memory.transfer(unsent_bytes):
+                    yield
         finally:
             self.waiting_since_s = before_s
 
@@ -333,8 +341,9 @@ class Connection:
             if self._is_stopping or self._parser.their_state is not h11.DONE:
                 more.append(("Connection", "close"))
             events.append(self._head(response, *more))
-        self._memory.set(self, 0)
+        self._memory.keep(len(response.body))
         await self._write(events, b"" if self._method == b"HEAD" else response.body, is_last=True)
+        self._memory.keep(0)
 
     def _head(self, response: Response, *more: tuple[str, str]) -> h11.Response:
         status = response.status
@@ -351,8 +360,7 @@ class Connection:
         self, events: list[h11.Event], data: bytes = b"", *, is_last: bool = False
     ) -> None:
         """Send ``events`` and then ``data``. That goes in parts, because each is copied."""
-        self._memory.add(self, len(data))
-        async with self._waiting_for_caller():
+        async with self._waiting_for_caller(len(data)):
             for at in range(0, len(data) or 1, _PART_BYTES):
                 if at:
                     await defer_if_long(Work.READ)
@@ -365,7 +373,6 @@ class Connection:
                 self._writer.write(b"".join(self._parser.send(event) or b"" for event in events))
                 events = []
                 await self._writer.drain()
-        self._memory.add(self, -len(data))
 
     async def _linger(self) -> None:
         """Drop the rest of a request that was not read. Closing a socket with unread data would

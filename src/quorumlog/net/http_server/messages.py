@@ -98,20 +98,18 @@ class HttpLimits:
         connections: each takes one file descriptor, also during its TLS handshake.
         head_bytes: of the request line and the headers together.
         body_bytes: of a request.
-        memory_bytes: of all bodies, responses and reservations together.
         transfer_s: for a TLS handshake, for receiving a head from its first byte on, for receiving
             a body, and for sending a response or one part of a stream.
         idle_s: before the first byte of a request.
         evict_after_s: if the server is full, it closes a connection that has waited this long for
             its caller.
-        stall_s: the same if its memory is full. A request waits twice as long for memory.
+        memory_wait_s: a request that gets no memory in this time is refused.
     """
 
     connections: int = 256
     head_bytes: int = 16 * 1024
     body_bytes: int = 4 * 1024 * 1024
-    memory_bytes: int = 128 * 1024 * 1024
     transfer_s: float = 30.0
     idle_s: float = 120.0
     evict_after_s: float = 0.25
-    stall_s: float = 2.0
+    memory_wait_s: float = 10.0

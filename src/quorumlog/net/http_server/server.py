@@ -8,7 +8,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from quorumlog.net.http_server.capacity import Memory, evict_slowest
+from quorumlog.net.http_server.capacity import NewMemory, evict_slowest
 from quorumlog.net.http_server.connection import Connection, Services
 from quorumlog.net.http_server.messages import (
     Handler,
@@ -40,7 +40,6 @@ class HttpServer:
 
     Attributes:
         ssl_context: for new connections. None: clear text.
-        memory: what its requests and responses take.
         responses: their number, by status code.
     """
 
@@ -49,13 +48,13 @@ class HttpServer:
         listening: socket.socket,
         handler: Handler,
         limits: HttpLimits,
+        new_memory: NewMemory,
         ssl_context: ssl.SSLContext | None = None,
     ) -> None:
         """The caller closes ``listening`` after the server."""
         self.ssl_context = ssl_context
         self.responses: Counter[int] = Counter()
-        self.memory = Memory(limits)
-        self._services = Services(self._respond, limits, self.memory, self._responded)
+        self._services = Services(self._respond, limits, new_memory, self._responded)
         self._listening = listening
         self._handler = handler
         self._limits = limits

@@ -80,6 +80,11 @@ class TcpConnection(asyncio.Protocol):
         while not self.send_now(message):
             await self._writable.wait()
 
+    async def drain(self) -> None:
+        """Wait until the kernel has taken the messages, or the connection has ended."""
+        while not (self._is_writable or self._transport.is_closing()):
+            await self._writable.wait()
+
     def send_now(self, message: bytes) -> bool:
         """As :meth:`send`, but returns False instead of waiting."""
         # A transport that has failed calls connection_lost only in the next turn.

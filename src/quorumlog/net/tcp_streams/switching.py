@@ -37,7 +37,8 @@ class SwitchingStream:
 
     ``read`` and ``write`` are those of the gRPC call. ``read`` returns None or raises an error at
     its end, each time that it is called. ``on_switch`` is called when the messages of the other
-    side begin to arrive on TCP.
+    side begin to arrive on TCP. :meth:`send` waits until a message above ``buffered_bytes`` has
+    left the process.
     """
 
     def __init__(
@@ -47,7 +48,9 @@ class SwitchingStream:
         *,
         is_caller: bool,
         on_switch: Callable[[], None] = lambda: None,
+        buffered_bytes: int = MAX_MESSAGE_BYTES,
     ) -> None:
+        self._buffered_bytes = buffered_bytes
         self._read = read
         self._write = write
         self._is_caller = is_caller
@@ -73,6 +76,8 @@ class SwitchingStream:
                 await self._write(SWITCH)
         if self._sending is not None and len(message) <= MAX_MESSAGE_BYTES and not self._is_closed:
             await self._sending.send(message)
+            if len(message) > self._buffered_bytes:
+                await self._sending.drain()
         else:
             # gRPC raises its usual error for a message that is too long, and after the end.
             await self._write(message)
@@ -81,7 +86,7 @@ class SwitchingStream:
         """Send a message if that is possible without waiting. Returns whether it was. Do not call
         this during :meth:`send`."""
         connection = self._sending
-        if connection is None or self._is_closed or len(message) > MAX_MESSAGE_BYTES:
+        if connection is None or self._is_closed or len(message) > self._buffered_bytes:
             return False
         return connection.send_now(message)
 

@@ -81,11 +81,15 @@ HTTP_RESPONSES = _counter("quorumlog_http_responses_total", "Responses of the HT
 HTTP_CONNECTIONS = _gauge("quorumlog_http_connections", "Open connections of the HTTP port.")
 RESPONSE_MEMORY = _gauge(
     "quorumlog_response_memory_bytes",
-    "Records that were read for consumers and are not sent yet. From 24 MiB on, replays get "
-    "smaller responses.",
+    "Memory that the node holds for readers on all ports, with the copies of transports.",
 )
 RESPONSE_MEMORY_WAITS = _gauge(
     "quorumlog_response_memory_waiting_reads", "Reads that wait for that memory."
+)
+STALLED_CONNECTIONS = _counter(
+    "quorumlog_stalled_connections_closed_total",
+    "Connections that the node has closed, because they took no response while others waited for "
+    "that memory.",
 )
 
 CATALOG.begin_section("Topics")
@@ -169,6 +173,17 @@ TWO_REPLICAS = _gauge(
     "quorumlog_two_replica_partitions",
     "Partitions that this node leads, and that stay at two replicas although the cluster has three "
     "nodes. They survive no failure.",
+)
+LOADING_REPLICAS = _gauge(
+    "quorumlog_loading_replicas",
+    "Replicas on this node that cannot serve until they have loaded a state: log, table or key "
+    "index.",
+    "state",
+)
+LOADING_BACKLOG = _gauge(
+    "quorumlog_loading_backlog",
+    "What these replicas still have to load: batches of a log, and otherwise offsets.",
+    "state",
 )
 WAITING_MOVES = _gauge(
     "quorumlog_waiting_moves",

@@ -36,6 +36,7 @@ from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
+from quorumlog.replication.readiness import KEY_INDEX, LOG, TABLE
 from quorumlog.runtime.metrics import Histogram, RequestMetrics, Samples
 from quorumlog.runtime.scheduler import scheduler_of_loop
 from quorumlog.runtime.system import descriptor_limit
@@ -201,6 +202,7 @@ class NodeMetrics:
             samples.set(f.OPEN_STREAMS, count.value, method.removeprefix("/"))
         samples.set(f.RESPONSE_MEMORY, self._response_memory.used_bytes)
         samples.set(f.RESPONSE_MEMORY_WAITS, self._response_memory.waiting)
+        samples.set(f.STALLED_CONNECTIONS, self._response_memory.closed_connections)
         if self.http is not None:
             samples.set(f.HTTP_CONNECTIONS, self.http.connections)
             for code, responses in self.http.responses.items():
@@ -223,6 +225,11 @@ class NodeMetrics:
             samples.set(f.BACKUP_AGE, max(self._clock.wall_ms() - backup.time_ms, 0) / 1000)
             if backup.max_age_s:
                 samples.set(f.BACKUP_MAX_AGE, backup.max_age_s)
+        loading = self._host.readiness.loading().values()
+        for state in (LOG, TABLE, KEY_INDEX):
+            missing = [each.total - each.done for each in loading if each.state == state]
+            samples.set(f.LOADING_REPLICAS, len(missing), state)
+            samples.set(f.LOADING_BACKLOG, sum(missing), state)
         samples.set(f.WAITING_MOVES, len(self._controller.move_room.waiting))
         counts = self._host.counts
         samples.set(f.LEADER_CHANGES, counts.metadata_leaders, "metadata")

@@ -19,6 +19,7 @@ from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.gateway.services import GatewayServices, NewClient
+from quorumlog.net.accepted_sockets import AcceptedSockets
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.channels import Endpoint, listen_at
 from quorumlog.net.grpc_use import check_grpc
@@ -106,7 +107,9 @@ class NodeServer:
             services.add(plain_pb2.DESCRIPTOR.services_by_name[service], self.gateway)
         services.add(PEER, PeerService(peer_port))
         services.add(HEALTH, self._health)
-        server.add_generic_rpc_handlers([GrpcHandlers(services, replication, listener, relay)])
+        sockets = AcceptedSockets(self._endpoint.inner_ports or [self._endpoint.port])
+        handlers = GrpcHandlers(services, replication, listener, relay, sockets)
+        server.add_generic_rpc_handlers([handlers])
         names = {path.split("/")[1] for path in services.methods}
         reflection.enable_server_reflection(sorted(names), server, ReflectedSymbols())
         await self.set_health(Health())
