@@ -1094,7 +1094,8 @@ class Broker:
         Raises:
             NotLeader: this node is not the leader.
             InvalidArgument: the target has no replica.
-            Unavailable: the target did not take over within 5 s. This node remains the leader.
+            Unavailable: the target is loading, or did not take over within 5 s. This node remains
+                the leader.
         """
         info = self.metadata.partition(topic, partition, topic_id)
         replica = self._leading(info)
@@ -1109,15 +1110,19 @@ class Broker:
             )
         if chosen == self.node_id:
             return self.node_id
+        if not replica.may_succeed(chosen):
+            # At once, so that the client waits by its retries, and has this reason at its timeout.
+            raise Unavailable(
+                f"{self._name_of(chosen)} cannot lead {topic}/{partition} while its replica is "
+                "loading: `quorumlog cluster status` shows how far it is"
+            )
         try:
             async with asyncio.timeout(_TRANSFER_TIMEOUT_S):
                 await replica.transfer_when_ready(chosen)
         except TimeoutError:
-            advice = "check that the node is up and its replica has caught up"
-            if replica.is_loading_on(chosen):
-                advice = "its replica is loading, and `quorumlog cluster status` shows how far"
             raise Unavailable(
-                f"{self._name_of(chosen)} did not take over the leadership in time: {advice}"
+                f"{self._name_of(chosen)} did not take over the leadership in time: check "
+                "that the node is up and its replica has caught up"
             ) from None
         return chosen
 
