@@ -85,7 +85,9 @@ class ProglogService:
         topic_id = await self._ensure_topic()
         queue = AppendQueue(self._relay, DEFAULT_TOPIC, PARTITION, topic_id)
         durations = self._metrics.durations["/log.v1.Log/ProduceStream"]
-        pipeline = ProducePipeline(duplex, _acknowledgements, self._limits, durations)
+        pipeline = ProducePipeline(
+            duplex, _acknowledgements, self._limits, durations, self._broker.is_crowded
+        )
 
         def accept(request: proglog_pb2.ProduceRequest) -> Pause | None:
             return pipeline.add([self._submit(queue, request)])

@@ -13,7 +13,7 @@ from quorumlog.errors import Corrupt, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
-from quorumlog.log.memory.tail_budget import TailBudget
+from quorumlog.log.memory.tail_budget import NODE_BYTES, TailBudget
 from quorumlog.log.opening.install import commit_install
 from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.segments.paths import SEGMENT_SUFFIX
@@ -101,12 +101,13 @@ class GroupFiles:
         node_id: NodeId,
         journal_keys: "KeyRing | None" = None,
         journal_config: JournalConfig | None = None,
+        tail_bytes: int = NODE_BYTES,
     ) -> None:
         self._disk = disk
         self._directory = directory
         self._clock = clock
         self._node_id = node_id
-        self._tail_budget = TailBudget()
+        self._tail_budget = TailBudget(tail_bytes)
         self._identity: object = None
         """What the disk has said of the directory when the first group was opened."""
         self.is_gone = False

@@ -13,6 +13,7 @@ from quorumlog.log.log import LogConfig
 from quorumlog.log.segments.paths import first_index_of, name_of
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
+from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.generations import Generation, is_left_behind
 from quorumlog.replication.catch_up.messages import is_repair_message
@@ -112,8 +113,12 @@ class GroupHost:
         self.replicas: dict[RaftGroupId, Replica] = {}
         self._config = config or ReplicationConfig()
         self.budgets = budgets
+        self._batch_memory = BatchMemory(budgets, self._unflushed_bytes, clock.monotonic_s)
+        self.is_crowded = self._batch_memory.is_crowded
         self.is_read_only = self._config.is_read_only
-        self._files = GroupFiles(disk, directory, clock, node_id, keys, self._config.journal)
+        self._files = GroupFiles(
+            disk, directory, clock, node_id, keys, self._config.journal, budgets.tail_bytes
+        )
         self._disk = self.disk = disk
         self._directory = directory
         self.only_copy_advice = only_copy_advice(directory, keys)
@@ -243,6 +248,7 @@ class GroupHost:
             hard_state_executor=hard_state_executor,
             is_closing=lambda: self._closed,
             space=self.space,
+            memory=self._batch_memory,
             on_event=self._report,
             on_damage=self._damaged,
             start_empty=self.clean_points.empty,
@@ -269,7 +275,12 @@ class GroupHost:
             publisher=self.commits,
             commit_timer=CommitTimer(pacer),
             receive_other=self._receive,
+            memory=self._batch_memory,
         )
+
+    def _unflushed_bytes(self) -> int:
+        # A fenced replica never flushes, and must not stop the others.
+        return sum(each.log.unflushed_bytes for each in self.replicas.values() if each.takes_part)
 
     @property
     def election_timeout_s(self) -> float:

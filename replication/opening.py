@@ -22,6 +22,7 @@ from quorumlog.errors import Closed, Corrupt, StorageError
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, Disk, Executor
+from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.config import ReplicationConfig
@@ -77,6 +78,7 @@ class Opener:
         hard_state_executor: Executor | None,
         is_closing: Callable[[], bool],
         space: SpaceMonitor,
+        memory: BatchMemory,
         on_event: Callable[[Replica, Event], None],
         on_damage: Callable[[Replica, Corrupt], None],
         start_empty: Callable[[RaftGroupId, Index], None],
@@ -106,6 +108,7 @@ class Opener:
         self._hard_state_executor = hard_state_executor
         self._is_closing = is_closing
         self._space = space
+        self._memory = memory
         self._on_event = on_event
         self._on_damage = on_damage
         self._start_empty = start_empty
@@ -249,6 +252,7 @@ class Opener:
             journal=self._journal if has_journal else None,
             disk=self._disk_monitor,
             space=self._space,
+            memory=self._memory,
             send=self._send,
             on_event=self._on_event,
             timers=self._timers,

@@ -24,6 +24,7 @@ from typing import Protocol, runtime_checkable
 
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Clock, PeerTransport
+from quorumlog.replication.batch_memory import SMALL_BYTES, BatchMemory
 from quorumlog.replication.catch_up.messages import FIRST_TYPE
 from quorumlog.replication.catch_up.pacing import CommitTimer
 from quorumlog.replication.commit_publisher import CommitPublisher
@@ -34,7 +35,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode, encode
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import Buffer, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
 
 Frame = Sequence[tuple[RaftGroupId, memoryview]]
 """Messages that have arrived together, each with its group."""
@@ -92,6 +93,7 @@ class Pipeline:
         publisher: CommitPublisher,
         commit_timer: CommitTimer,
         receive_other: Callable[[NodeId, RaftGroupId, memoryview], None],
+        memory: BatchMemory,
     ) -> None:
         """``receive_other`` gets the messages that are not for a Raft core."""
         self._work = work
@@ -107,6 +109,7 @@ class Pipeline:
         self._publisher = publisher
         self._commit_timer = commit_timer
         self._receive_other = receive_other
+        self._memory = memory
         self._is_sync_late = False
         """The last pass has left its flush to this one."""
         work.connect(self._until_flush, self._after_flush)
@@ -136,7 +139,13 @@ class Pipeline:
                 _log.warning("peer_message_refused", group=group, peer=sender, error=str(error))
                 continue
             try:
-                if replica.core.quiesced and isinstance(message, AppendRequest):
+                if (
+                    isinstance(message, AppendRequest)
+                    and not self._memory.admits_received(len(payload))
+                    and _can_wait(replica, sender, message, len(payload))
+                ):
+                    _keep_contact(replica, sender, message, now)
+                elif replica.core.quiesced and isinstance(message, AppendRequest):
                     self._receive_request(replica, sender, message, now)
                 elif replica.core.quiesced and isinstance(message, AppendResponse):
                     self._receive_response(replica, sender, message, now, answerable)
@@ -309,3 +318,25 @@ class Pipeline:
         if work.committed:
             self._publisher.committed(work.committed.take())
             self._commit_timer.check()
+
+
+def _can_wait(replica: Replica, sender: NodeId, request: AppendRequest, size_bytes: int) -> bool:
+    """Whether a follower omits ``request`` while the disk of its node is too far behind."""
+    core, unflushed_bytes = replica.core, replica.log.unflushed_bytes
+    if replica.group == METADATA_GROUP or (sender, request.term) != (core.leader_id, core.term):
+        return False
+    if replica.is_low_on_space and not unflushed_bytes:
+        return False  # only a failed write makes it ask its leader what it may delete
+    # A refusal would make the leader send its whole window again.
+    follows_gap = request.prev_index > replica.log.last_index
+    return follows_gap or (bool(request.batches) and unflushed_bytes + size_bytes > SMALL_BYTES)
+
+
+def _keep_contact(replica: Replica, sender: NodeId, request: AppendRequest, now: float) -> None:
+    """Treat ``request`` as a heartbeat at index 0, where all logs agree. The leader's window stays
+    full, until a later heartbeat finds the gap as it would after a lost request."""
+    empty = AppendRequest(
+        request.term, Index(0), Term(0), request.commit_index, (), request.read_round
+    )
+    replica.core.receive(sender, empty, now)
+    replica.driver.schedule_drain()

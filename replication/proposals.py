@@ -18,6 +18,7 @@ from typing import Any
 
 from quorumlog.errors import NotLeader
 from quorumlog.log.format.batch import Batch, BatchHeader
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.types import Index
 
 _Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]
@@ -33,7 +34,9 @@ class Proposals:
         pending_bytes: the size of their batches. The replica refuses proposals above a limit.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, of_node: Account | None = None) -> None:
+        """``of_node`` counts the pending bytes of all replicas."""
+        self._of_node = of_node or Account(DEFAULT_BUDGETS.uncommitted_bytes)
         self.pending_bytes = 0
         self.waiting: deque[_Proposal] = deque()
 
@@ -44,6 +47,7 @@ class Proposals:
         size_bytes = header.size_bytes
         self.waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
+        self._of_node.used_bytes += size_bytes
         return outcome
 
     def follow(self, index: int) -> "asyncio.Future[Any] | None":
@@ -73,6 +77,7 @@ class Proposals:
         while waiting and waiting[0][0] <= header.index:
             index, term, size_bytes, outcome = waiting.popleft()
             self.pending_bytes -= size_bytes
+            self._of_node.used_bytes -= size_bytes
             if outcome.done():
                 continue
             if index == header.index and term == header.term:
@@ -84,6 +89,7 @@ class Proposals:
     def fail(self, error: Exception) -> None:
         """Fail all proposals, because their outcome will not be known here."""
         waiting, self.waiting = self.waiting, deque()
+        self._of_node.used_bytes -= self.pending_bytes
         self.pending_bytes = 0
         for *_, outcome in waiting:
             if not outcome.done():

@@ -30,6 +30,7 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
+from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.generations import Admission, admission_of, first_index_in
 from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_from_outdated, is_outdated
@@ -111,6 +112,7 @@ class Replica:
         "_closing",
         "_config",
         "_last_successor",
+        "_memory",
         "_on_damage",
         "_on_event",
         "_outdated_peer",
@@ -160,6 +162,7 @@ class Replica:
         journal: SharedJournal | None,
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
+        memory: BatchMemory,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         on_event: Callable[["Replica", Event], None],
         timers: NodeTimers,
@@ -208,7 +211,8 @@ class Replica:
         """The index of the newest proposal that may use the reserve."""
         self._closed = False
         self._closing: asyncio.Task[None] | None = None
-        self._proposals = Proposals()
+        self._memory = memory
+        self._proposals = Proposals(memory.uncommitted)
         self._barriers = Barriers()
         self.driver = CoreDriver(
             self,
@@ -699,15 +703,18 @@ class Replica:
         if not self.serving:
             raise NotLeader()
         if size_bytes is not None:
-            self._check_pending(size_bytes)
+            self._check_pending(size_bytes, uses_reserve)
 
-    def _check_pending(self, size_bytes: int) -> None:
+    def _check_pending(self, size_bytes: int, uses_reserve: bool = False) -> None:
         pending_bytes = self._proposals.pending_bytes
         if pending_bytes and pending_bytes + size_bytes > self._config.max_pending_bytes:
             raise Overloaded(
                 f"{pending_bytes} bytes are waiting to be committed, and the limit is "
                 f"{self._config.max_pending_bytes}: try again in a moment"
             )
+        # On a full disk, the memory is freed only after the commands that free space.
+        if not uses_reserve:
+            self._memory.admit_proposal(size_bytes, pending_bytes)
 
     def _append(self, proposal: Draft | Members) -> "asyncio.Future[Any]":
         core, work = self.core, self._work

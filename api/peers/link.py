@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from quorumlog.api.peers.frames import HEAD_SIZE, join_frame, split_frame
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import Buffer, NodeId, RaftGroupId
@@ -55,8 +56,15 @@ class PeerLink:
     """The queue of Raft messages for one other node, and the state of the stream that carries
     them."""
 
-    def __init__(self, peer: NodeId, timeout_slack_s: Callable[[], float] = lambda: 0.0) -> None:
-        """``timeout_slack_s`` returns how much longer than normal messages take at present."""
+    def __init__(
+        self,
+        peer: NodeId,
+        timeout_slack_s: Callable[[], float] = lambda: 0.0,
+        queues: Account | None = None,
+    ) -> None:
+        """``timeout_slack_s`` returns how much longer than normal messages take at present.
+        ``queues`` counts the queues of all links of the node."""
+        self._queues = queues or Account(DEFAULT_BUDGETS.peer_bytes)
         self.peer = peer
         self._timeout_slack_s = timeout_slack_s
         self.process_id = ""
@@ -102,12 +110,18 @@ class PeerLink:
         if self._stream is None:
             return
         for message in messages:
-            queued_bytes = self._queued_bytes + len(message[1])
-            if queued_bytes > MAX_QUEUE_BYTES:
+            size_bytes = len(message[1])
+            # A queue takes no more than it leaves, so stalled peers cannot use up the budget.
+            has_its_share = self._queued_bytes > max(self._queues.free_bytes, MAX_FRAME_BYTES)
+            if has_its_share or self._queued_bytes + size_bytes > MAX_QUEUE_BYTES:
                 self.dropped += 1
             else:
                 self._queue.append(message)
-                self._queued_bytes = queued_bytes + HEAD_SIZE
+                self._count(HEAD_SIZE + size_bytes)
+
+    def _count(self, added_bytes: int) -> None:
+        self._queued_bytes += added_bytes
+        self._queues.used_bytes += added_bytes
 
     def _send_queued(self) -> None:
         """Send the queued messages in one frame. The task is woken only for what has to wait."""
@@ -167,7 +181,7 @@ class PeerLink:
         self.process_id = ""
         self._queue.clear()
         self._refused_frame = None
-        self._queued_bytes = 0
+        self._count(-self._queued_bytes)
 
     async def _carry(self, frames: FrameStream, handler: FrameHandler) -> None:
         """Send and receive until either direction ends: a stream needs both."""
@@ -224,5 +238,5 @@ class PeerLink:
                 messages.append(queue.popleft())
                 size_bytes += HEAD_SIZE + len(messages[-1][1])
             frame = join_frame(messages)
-        self._queued_bytes -= len(frame)
+        self._count(-len(frame))
         return frame

@@ -38,6 +38,7 @@ from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import is_further_worker
 from quorumlog.runtime.backoff import doubled
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer, NodeId, RaftGroupId
@@ -81,10 +82,12 @@ class GrpcPeers:
         certificates: Certificates | None = None,
         metadata: Callable[[], Metadata] = tuple,
         identify: Callable[[str], Awaitable[Introduction]] | None = None,
+        queue_bytes: int = DEFAULT_BUDGETS.peer_bytes,
     ) -> None:
         """Without ``certificates``, this node opens its streams in clear text. ``metadata``
         returns that of a new stream. With ``identify``, it watches the addresses of peers that have
-        no stream (``lookout.py``)."""
+        no stream (``lookout.py``). The send queues of all peers share ``queue_bytes``."""
+        self._queues = Account(queue_bytes)
         self._identify = identify
         self._metadata = metadata
         self.cluster_id = ""
@@ -164,7 +167,8 @@ class GrpcPeers:
                 link.disconnect()
 
     def _link_to(self, peer: NodeId) -> PeerLink:
-        return self._links.setdefault(peer, PeerLink(peer, lambda: self.timeout_slack_s(peer)))
+        link = PeerLink(peer, lambda: self.timeout_slack_s(peer), self._queues)
+        return self._links.setdefault(peer, link)
 
     def _drop_peer(self, peer: NodeId) -> None:
         link = self._links.pop(peer, None)

@@ -18,6 +18,7 @@ from quorumlog.api.serving.request_reader import RequestReader
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.partition.values import ProduceAck
+from quorumlog.replication.batch_memory import SMALL_BYTES
 from quorumlog.runtime.metrics import Histogram
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_MESSAGE_BYTES
@@ -41,7 +42,8 @@ class ProducePipeline(Generic[Request, Response]):
     It stops reading at ``max_unanswered_requests``, or when the largest possible message could
     exceed ``max_unanswered_bytes``. Then flow control stops the client. The requests of the last
     message may exceed the first limit. A request counts until its response is sent, so a client
-    that does not read responses is stopped as well.
+    that does not read responses is stopped as well. While the node ``is_crowded`` with uncommitted
+    batches, a stream has only one large message at a time.
     """
 
     def __init__(
@@ -50,9 +52,11 @@ class ProducePipeline(Generic[Request, Response]):
         respond: Callable[[list[Submission]], Iterable[Response]],
         limits: Limits,
         durations: Histogram,
+        is_crowded: Callable[[], bool],
     ) -> None:
         """``respond`` returns the messages for requests whose outcomes are done. If it raises an
         error, the stream ends after the messages that it has yielded."""
+        self._is_crowded = is_crowded
         self._duplex = duplex
         self._respond = respond
         self._durations = durations
@@ -143,6 +147,7 @@ class ProducePipeline(Generic[Request, Response]):
         return (
             self._unanswered_requests >= self._max_requests
             or self._unanswered_bytes > self._max_bytes
+            or (self._unanswered_bytes > SMALL_BYTES and self._is_crowded())
         )
 
     def _release(self, answered: Sequence[Submission]) -> None:

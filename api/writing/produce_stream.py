@@ -70,7 +70,9 @@ class ProduceStream:
         self._broker = broker
         self._metadata = broker.known_metadata
         self._limits = limits
-        self._pipeline = ProducePipeline(duplex, self._respond, limits, metrics.durations[METHOD])
+        self._pipeline = ProducePipeline(
+            duplex, self._respond, limits, metrics.durations[METHOD], broker.is_crowded
+        )
         self._takes_packed = self._takes_throttle = False
         self._throttled_s = 0.0
 

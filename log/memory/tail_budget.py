@@ -16,10 +16,10 @@ from threading import Lock
 from typing import Final
 
 from quorumlog.log.memory.state import LogState
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS
 
-NODE_BYTES: Final = 128 * 1024 * 1024
-"""The budget of a node. With less, followers and consumers that lag would read from the disk
-sooner."""
+NODE_BYTES: Final = DEFAULT_BUDGETS.tail_bytes
+"""With less, followers and consumers that lag read from the disk sooner."""
 
 BATCH_COST_BYTES: Final = 8 * 1024
 """What each batch counts in addition to its size. Its objects take less than 1 KiB, but their

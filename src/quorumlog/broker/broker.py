@@ -131,6 +131,7 @@ class Broker:
     ) -> None:
         self.node_id = node_id
         self.budgets = host.budgets
+        self.is_crowded = host.is_crowded
         self.admission = AdmissionControl(self.budgets.request_bytes)
         self._metadata = controller.metadata
         self._host = host
@@ -151,7 +152,7 @@ class Broker:
         self._metadata.on_change(lambda _: self._topics.clear())
         self._client_state = ClientStateHandler(self.led, self._check_fence)
         self._key_indexes = controller.key_indexes
-        self._produce_queues = ProduceQueues()
+        self._produce_queues = ProduceQueues(host.budgets.lookup_bytes)
         self._keyed_records = KeyedRecordHandler(
             lead=self.led,
             indexes=self._key_indexes,

@@ -190,7 +190,11 @@ class LocalCompactionReconciler:
         if keeps_history not in work.compactors:
             work.compactors[keeps_history] = self._host.create_compactor(
                 work.replica,
-                Compaction(bytes_s=self._config.compaction_bytes_s, keeps_history=keeps_history),
+                Compaction(
+                    map_bytes=self._host.budgets.compaction_bytes,
+                    bytes_s=self._config.compaction_bytes_s,
+                    keeps_history=keeps_history,
+                ),
                 partial(_forget_compacted, work),
             )
         return work.compactors[keeps_history]

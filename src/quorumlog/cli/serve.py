@@ -127,7 +127,7 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     metavar="BYTES",
     type=int,
     help="Size all buffers and caches so that the node, with all its workers, stays below this "
-    "much memory. [default: the limit of its container, or 1 GiB for each worker]",
+    "much memory. [default: the limit of its container, or 2 GiB for each worker]",
 )
 @click.option("--name", help="The node's display name. [default: derived from its id]")
 @click.option("--rack", help="The node's rack or availability zone.")

@@ -217,12 +217,14 @@ def listen_at(
     setting: str,
     certificates: NodeCertificates | None = None,
     max_connections: int = 0,
+    window_bytes: int | None = None,
 ) -> Endpoint:
     """Bind a server to ``HOST:PORT`` without starting it.
 
     Args:
         setting: the name of the setting that contains ``address``, for errors.
         max_connections: further ones are closed before their handshake. 0: no limit.
+        window_bytes: what a call receives before its handler reads. None: gRPC chooses.
 
     Raises:
         AddressInUse: the port is in use, or this machine does not have the address.
@@ -233,6 +235,8 @@ def listen_at(
         _try_to_bind(address)
         limit = (("grpc.max_allowed_incoming_connections", max_connections),)
         options = SERVER_OPTIONS + (limit if max_connections else ())
+        if window_bytes is not None:
+            options += (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", window_bytes))
         server = registered(grpc.aio.server(options=options))
         if certificates is None:
             return Endpoint(server, server.add_insecure_port(address))

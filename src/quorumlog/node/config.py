@@ -35,6 +35,7 @@ else:
 PREFIX = "QUORUMLOG_"
 HTTP_AUTO = "auto"
 HTTP_OFF = "off"
+DEFAULT_OBJECT_CACHE_BYTES = 128 * 1024 * 1024
 _CLIENT_VARIABLES = {
     "QUORUMLOG_SERVER",
     "QUORUMLOG_FENCING_TOKEN",
@@ -193,9 +194,10 @@ class NodeConfig:
     """Bucket for the old records of topics with local retention, the same on every node: see
     docs/operations/object-storage.md. ``s3://BUCKET/FOLDER``, ``gs://…``, ``az://…``, or a folder
     that all nodes share. Empty: none."""
-    object_cache_bytes: int = field(default=128 * 1024 * 1024, kw_only=True)
+    object_cache_bytes: int = field(default=DEFAULT_OBJECT_CACHE_BYTES, kw_only=True)
     """Memory for records that were read from ``object_storage``. A replay uses about 16 MiB of it
-    to read ahead. 8 MiB to 64 GiB."""
+    to read ahead. 8 MiB to 64 GiB. The default value is lowered to a sixteenth of a worker's
+    ``memory_bytes``."""
     workers: int | None = field(default=None, kw_only=True)
     """Number of processes of ``quorumlog serve``, each with its own partitions: see
     docs/operations/workers.md. 1 to 256, and at most one for each core. Not set: as many as
@@ -203,7 +205,8 @@ class NodeConfig:
     memory_bytes: int | None = field(default=None, kw_only=True)
     """Memory of the node, which its workers share equally: see docs/operations/capacity.md. All
     buffers and caches are sized by it. At least 256 MiB. Not set: the limit of its container or
-    systemd unit, or 1 GiB for each worker without a limit."""
+    systemd unit, and half of that in another program. Without a limit, 2 GiB for each worker, and
+    at most half of the machine."""
 
     def __post_init__(self) -> None:
         convert_fields(self)

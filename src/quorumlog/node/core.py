@@ -29,7 +29,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.metadata.capacity import PartitionCapacity
 from quorumlog.metadata.levels import LEVEL_0_4
 from quorumlog.net.peer_calls import PeerCalls
-from quorumlog.node.config import NodeConfig
+from quorumlog.node.config import DEFAULT_OBJECT_CACHE_BYTES, NodeConfig
 from quorumlog.node.storage import mark_bucket_used
 from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.ports import Bucket, Clock, Disk, Executor, Membership, PeerTransport
@@ -39,8 +39,9 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
+from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.budgets import DEFAULT_BUDGETS, DEFAULT_TOTAL_BYTES, Budgets
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Budgets
 from quorumlog.runtime.disk_reads import READ_THREADS
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
@@ -234,7 +235,11 @@ class NodeCore:
 
 
 def core_config(
-    config: NodeConfig, keys: "KeyRing | None", bucket: Bucket | None, bucket_token: str = ""
+    config: NodeConfig,
+    keys: "KeyRing | None",
+    bucket: Bucket | None,
+    bucket_token: str = "",
+    budgets: Budgets = DEFAULT_BUDGETS,
 ) -> CoreConfig:
     """Translate an operator's settings into those of the parts.
 
@@ -242,6 +247,8 @@ def core_config(
         keys, bucket: the results of :func:`load_keys` and :func:`open_node_bucket`.
         bucket_token: tells what this process writes to the bucket from what earlier ones wrote.
     """
+    is_default = config.object_cache_bytes == DEFAULT_OBJECT_CACHE_BYTES
+    cache_bytes = budgets.object_cache_bytes if is_default else config.object_cache_bytes
     return CoreConfig(
         replication=ReplicationConfig(
             raft=RaftConfig(
@@ -250,6 +257,7 @@ def core_config(
             ),
             reserve_bytes=config.disk_reserve_bytes,
             idle_after_s=_IDLE_AFTER_S,
+            journal=JournalConfig(max_bytes=budgets.journal_bytes),
         ),
         log=LogConfig(
             segment_bytes=config.segment_bytes,
@@ -263,9 +271,9 @@ def core_config(
         ),
         balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
         tiering=TieringConfig(
-            bucket, keys, config.object_cache_bytes, bucket_token, location=config.object_storage
+            bucket, keys, cache_bytes, bucket_token, location=config.object_storage
         ),
-        budgets=Budgets(config.memory_bytes or DEFAULT_TOTAL_BYTES),
+        budgets=budgets,
     )
 
 

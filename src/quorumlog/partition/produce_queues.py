@@ -18,7 +18,7 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import RaftGroupId
 
 _MAX_BYTES: Final = 64 * 1024 * 1024
-"""Of all waiting batches. Beyond it, a partition that has some accepts no further one."""
+"""Of all waiting batches. Beyond it or their budget, a partition that has some accepts no more."""
 
 Outcome = asyncio.Future[ProduceAck]
 
@@ -32,7 +32,8 @@ class _Waiting(NamedTuple):
 class ProduceQueues:
     """The queues of one node. ``waiting`` has those that are not empty. A task drains each."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget_bytes: int) -> None:
+        self._budget_bytes = budget_bytes
         self.waiting: dict[RaftGroupId, deque[_Waiting]] = {}
         self._size_bytes = 0
         self._tasks = Tasks()
@@ -45,7 +46,7 @@ class ProduceQueues:
                 return append()
             self.waiting[group] = deque()
             self._tasks.start(self._append_waiting(group), "produce-queue")
-        elif self._size_bytes + size_bytes > _MAX_BYTES:
+        elif self._size_bytes + size_bytes > min(self._budget_bytes, _MAX_BYTES):
             raise Overloaded(f"{self._size_bytes} bytes wait for key indexes: try again later")
         outcome: Outcome = asyncio.get_running_loop().create_future()
         outcome.add_done_callback(retrieve_error)

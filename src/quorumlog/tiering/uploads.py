@@ -91,7 +91,7 @@ _GIVE_UP_S: Final = 30.0
 """The time between two attempts of a leader to step down because its key index lacks the uploaded
 records. Each attempt may delay producers."""
 _MAX_UPLOADS: Final = 4
-"""The objects that a node has in memory at a time."""
+"""The objects that a node has in memory at a time, if its budget allows."""
 
 
 @dataclass(slots=True)
@@ -177,7 +177,8 @@ class UploadReconciler:
         self._small_uploads = SmallUploads(config.interval_s, host.clock.monotonic_s())
         self._on_moved = on_moved
         self._progress: dict[RaftGroupId, _Progress] = {}
-        self._slots = asyncio.Semaphore(_MAX_UPLOADS)
+        fitting = host.budgets.upload_bytes // self._storage.config.object_bytes
+        self._slots = asyncio.Semaphore(min(max(fitting, 1), _MAX_UPLOADS))
         self._tasks = Tasks()
         self._config = config
 

@@ -51,6 +51,7 @@ from quorumlog.node.core import (
     open_node_bucket,
 )
 from quorumlog.node.identity import Seat
+from quorumlog.node.memory_total import find_budgets
 from quorumlog.node.storage import DataDirectory, disk_full, unusable
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.releases import Level
@@ -184,9 +185,10 @@ class LocalNode:
         self._name = config.name or f"node-{identity.node_id[:8]}"
         self._peers = peers = _NoPeers(self._own_member())
         bucket = open_node_bucket(stack, config, resources.disk, is_read_only=self._is_read_only)
+        budgets = find_budgets(config.memory_bytes, has_own_process=False)
         self.core = NodeCore(
             stack,
-            self._without_peers(core_config(config, keys, bucket)),
+            self._without_peers(core_config(config, keys, bucket, budgets=budgets)),
             resources,
             node_id=identity.node_id,
             directory=data.groups,

@@ -150,14 +150,17 @@ def load_certificates(config: NodeConfig) -> NodeCertificates | None:
 
 
 def bind_server(
-    config: NodeConfig, certificates: NodeCertificates | None, max_connections: int = 0
+    config: NodeConfig,
+    certificates: NodeCertificates | None,
+    max_connections: int = 0,
+    window_bytes: int | None = None,
 ) -> tuple[NodeServer, str]:
     """Bind the gRPC port. Returns the server and its advertised address.
 
     Raises as :func:`~quorumlog.net.channels.listen_at`.
     """
     host, _ = parse_address("listen", config.listen)
-    endpoint = listen_at(config.listen, "--listen", certificates, max_connections)
+    endpoint = listen_at(config.listen, "--listen", certificates, max_connections, window_bytes)
     port = endpoint.port
     if config.advertise:
         host, advertised_port = parse_address("advertise", config.advertise)

@@ -32,6 +32,7 @@ from quorumlog.node.main import (
     serve,
     stop_event,
 )
+from quorumlog.node.memory_total import find_budgets
 from quorumlog.node.metrics.workers import merged
 from quorumlog.node.node import Node
 from quorumlog.node.ports.server import Health
@@ -40,6 +41,7 @@ from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Other
 from quorumlog.ports import Disk
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
+from quorumlog.runtime.budgets import Budgets
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
 from quorumlog.status.gossip_view import WORKERS_TAG
 
@@ -68,6 +70,10 @@ class WorkerNode(Node):
         self._channel = channel
         self._others = Others()
         """The health of the other workers. Only worker 0 is told it."""
+
+    def _find_budgets(self) -> Budgets:
+        workers = self._assignment.count
+        return find_budgets(self.config.memory_bytes, has_own_process=True, workers=workers)
 
     def _begin(self) -> list[asyncio.Task[None]]:
         return [*super()._begin(), asyncio.create_task(self._talk())]
