@@ -4,7 +4,7 @@ The HTTP server calls :meth:`Gateway.respond` for each request of the JSON API:
 
 1. Find the route by method and path.
 2. Authenticate the caller, and count its connection for the quotas.
-3. Parse the path, the query and the headers, and read the body.
+3. Parse the path, the query and the headers, and read the body. Wait if the node is overloaded.
 4. Run the handler with a time limit. It calls the cluster as a client with the caller's
    credentials, so the other nodes check the permissions as they do for gRPC.
 5. Encode the result, or the error.
@@ -32,9 +32,11 @@ from quorumlog.http.responses import encode, json_response
 from quorumlog.http.route import Call, Route
 from quorumlog.http.routes import ROUTES
 from quorumlog.http.sessions import Session
+from quorumlog.http.turns import Turns
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.permissions.rules import READ
+from quorumlog.runtime.admission import AdmissionControl
 from quorumlog.runtime.pool import Pool
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
@@ -50,6 +52,7 @@ class Gateway:
         connections: int,
         max_record_bytes: int,
         tenants: Tenants,
+        admission: AdmissionControl,
     ) -> None:
         """
         Args:
@@ -59,6 +62,7 @@ class Gateway:
             connections: the limit of the HTTP server.
         """
         self.quotas = limits.Quotas(connections)
+        self._turns = Turns(admission, connections)
         self._admit = admit
         self._tenants = tenants
         self._max_record_bytes = max_record_bytes
@@ -107,7 +111,7 @@ class Gateway:
         arguments = _parse_head(route, request, in_path)
         body = await _read_body(route, request)
         # Only now: the server limits callers that are slow to send.
-        stack.enter_context(self.quotas.requests.take())
+        await self._turns.begin(request.exchange, stack)
         if route.members:
             await defer_if_long(Work.REQUEST)
             arguments |= parse_body(route.members, body)

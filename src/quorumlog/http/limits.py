@@ -46,7 +46,7 @@ class Quotas:
     """The counters that all callers of one node share. They are not the quotas of principals."""
 
     def __init__(self, connections: int) -> None:
-        """Streams leave room for other requests, and those for probes and scrapes."""
-        self.requests = Quota(connections * 3 // 4, "HTTP requests at a time")
+        """Streams leave room for long polls, and both for other requests."""
+        self.waits = Quota(connections * 3 // 4, "long polls and event streams")
         self.streams = Quota(connections // 2, "event streams")
         self.partitions = Quota(MAX_WAITING_PARTITIONS, "partitions in all waiting reads")

@@ -77,9 +77,14 @@ class Call:
         """Ask the cluster for a topic or a table. Raises TopicRecreated unless it has the id."""
         return await self.pages.identify(topic, topic_id)
 
+    def begin_long_wait(self, deadline_s: float | None) -> None:
+        """Make the request a long poll or a stream, with a new deadline. Raises Overloaded."""
+        self.stack.enter_context(self.quotas.waits.take())
+        self.deadline.reschedule(deadline_s)
+
     async def open_events(self, id: str) -> None:
         """Begin a stream of events, which has no time limit."""
-        self.deadline.reschedule(None)
+        self.begin_long_wait(None)
         await self.events.open(id)
 
     @cached_property

@@ -8,7 +8,8 @@ the stream, admits the caller, and runs the handler. It sends a response that is
 all earlier ones. One that waits for a commit goes to :mod:`.unanswered`.
 
 The task does not wait between requests that have arrived. So their batches are appended in one turn
-of the event loop, and share the node's flush and its frames to other nodes.
+of the event loop, and share the node's flush and its frames to other nodes. While the node is
+overloaded, each request waits for its turn before it is decoded (:mod:`.turns`).
 
 A caller is *admitted* once a request has shown that its credentials are accepted. If the node needs
 credentials, a connection gets only small requests and a few seconds until then, so that strangers
@@ -46,6 +47,7 @@ from quorumlog.kafka.pacing import Pacing
 from quorumlog.kafka.requests import sasl_authenticate, sasl_handshake
 from quorumlog.kafka.requests.api_versions import unsupported_version
 from quorumlog.kafka.stream import TRANSFER_S, Stream
+from quorumlog.kafka.turns import Turns, outlives_client
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
@@ -112,6 +114,7 @@ class Session:
         """The entry under which the connection counts for the quota of its principal."""
         self._pacing = Pacing(node.tenants.rates, closing)
         self._unanswered = Unanswered(stream, closing)
+        self._turns = Turns(node.broker.admission, self._peer)
         self._admit_by_s = self._loop.time() + ADMISSION_S
         self._idle_limit = Alarm(self._idle_for_too_long)
         self._transfer_limit = Alarm(lambda: closing.begin(TimeoutError()))
@@ -219,6 +222,7 @@ class Session:
     async def _receive(self, size_bytes: int, limit: Alarm, limit_s: float) -> None:
         """Wait for bytes. A stranger has only the rest of its time to authenticate."""
         limit.set(self._loop.time() + limit_s if self._may_stay() else self._admit_by_s)
+        self._turns.follows_produce = False
         await self._stream.fill(size_bytes)
         limit.clear()
 
@@ -272,9 +276,12 @@ class Session:
             response: list[Buffer] | None = [self._take_bare_token(frame)]
         else:
             self._is_in_request = True
-            response = await self._begin(frame)
+            try:
+                response = await self._begin(frame)
+            finally:
+                self._turns.end()
             self._is_in_request = False
-        if response is not None:
+        if response is not None and not self._turns.is_abandoned:
             await self._unanswered.wait_until_empty()
             with self._transfer(sum(map(len, response))):
                 await self._stream.send(response)
@@ -311,6 +318,7 @@ class Session:
             return _refuse_version(header)
         if api.rule is OPEN and len(frame) > MAX_OPEN_REQUEST_BYTES:
             raise ProtocolError(f"{api.path} must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
+        await self._turns.begin(api, len(frame))
         node = self._node
         try:
             # Kafka too ends the connection of a caller that has not authenticated.
@@ -319,6 +327,8 @@ class Session:
         except QuorumlogError as error:
             node.requests.count_error(api.path, error.reason)
             raise
+        if self._turns.is_abandoned and not outlives_client(request):
+            return None
         call = Call(
             node,
             self._peer,

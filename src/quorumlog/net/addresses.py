@@ -7,6 +7,9 @@ from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
 
+_BACKLOG: Final = 1024
+"""Connections that wait to be accepted. The kernel ignores further ones, which retry only after
+seconds."""
 _MAX_HOST_BYTES: Final = 254
 """The longest name of DNS, with its final dot."""
 
@@ -81,7 +84,9 @@ def listening_socket(host: str, port: int) -> socket.socket:
     ):
         is_both = place[0] == "::" and socket.has_dualstack_ipv6()
         try:
-            return socket.create_server(place, family=family, dualstack_ipv6=is_both)
+            return socket.create_server(
+                place, family=family, backlog=_BACKLOG, dualstack_ipv6=is_both
+            )
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise

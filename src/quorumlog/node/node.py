@@ -572,6 +572,7 @@ class Node(KeepsFormerNames):
                 limits.connections,
                 config.max_record_bytes,
                 self._server.services.tenants,
+                self._broker.admission,
             )
 
         paths = HttpPaths(self._scrape, self._server.is_serving, access, new_gateway)

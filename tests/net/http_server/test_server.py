@@ -22,6 +22,7 @@ from quorumlog.net.http_server import server as server_module
 from quorumlog.net.http_server.messages import HttpLimits, Response, text_response
 from quorumlog.net.http_server.server import HttpServer
 from quorumlog.node.ports.http_memory import HttpMemory
+from support.steps import let_steps_take
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops
@@ -323,6 +324,30 @@ async def test_callers_beyond_the_limit_wait_without_a_file_descriptor(port):
     assert len(open_sockets() - before) == len(readers) + 2
     port.release.set()
     assert [await response(each) for each in readers] == [(200, b"GET /held\n")] * 6
+
+
+async def test_a_busy_connection_makes_way_only_if_another_caller_waits(port):
+    port.start(connections=1, evict_after_s=600, yield_after_s=0)
+    busy, writer = await port.call(GET * 2)
+    assert [await response(busy) for _ in range(2)] == [(200, b"GET /a\n")] * 2
+    waiting, _ = await port.call(GET)
+    await until(lambda: port.server._is_crowded)
+    writer.write(GET)
+    assert b"Connection: close" in await busy.readuntil(b"GET /a\n")
+    writer.close()
+    assert await response(waiting) == (200, b"GET /a\n")
+
+
+async def test_a_caller_is_not_evicted_while_its_request_waits_for_the_node(port):
+    let_steps_take(1)
+    port.start(connections=1, evict_after_s=0)
+    head = POST.replace(b"/a", b"/held") + b"Transfer-Encoding: chunked\r\n\r\n"
+    reader, _ = await port.call(head + b"1\r\nx\r\n" * 1000 + b"0\r\n\r\n")
+    while not any(each._method for each in port.server._connections):
+        await asyncio.sleep(0)
+    await port.call(GET)
+    port.release.set()
+    assert await response(reader) == (200, b"POST /held\n")
 
 
 async def test_the_server_continues_after_it_had_no_free_descriptor(port, monkeypatch):

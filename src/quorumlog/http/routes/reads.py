@@ -152,7 +152,7 @@ async def read(call: Call) -> object:
         if call[_WAIT] and reading.is_at_end:
             if not has_waited:
                 call.request.exchange.end_with_caller()
-                call.deadline.reschedule(end_s + REQUEST_TIMEOUT_S)
+                call.begin_long_wait(end_s + REQUEST_TIMEOUT_S)
                 has_waited = True
             await reading.wait(end_s - now())
         async with aclosing(reading.records(PAGE_BYTES, wanted)) as records:

@@ -54,6 +54,8 @@ class Services(NamedTuple):
     limits: HttpLimits
     new_memory: NewMemory
     on_response: Callable[[HTTPStatus], None]
+    is_crowded: Callable[[], bool]
+    """Whether callers wait for a connection."""
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
@@ -78,7 +80,7 @@ class Connection:
 
     Attributes:
         waiting_since_s: since when it waits for its caller to send or to receive, by the clock of
-            the event loop. None: a handler runs.
+            the event loop. None: it waits for the node.
     """
 
     def __init__(
@@ -89,7 +91,10 @@ class Connection:
         self._socket = accepted
         self._local_host = accepted.getsockname()[0]
         self._remote_host, self._remote_port = remote
-        self._handler, self._limits, self._new_memory, self._on_response = services
+        self._handler, self._limits, self._new_memory, self._on_response, self._is_crowded = (
+            services
+        )
+        self._yields_at_s = self._loop.time() + self._limits.yield_after_s
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
         self._has_ended = False
@@ -170,7 +175,7 @@ class Connection:
         async with self._receiving():
             while (event := self._parser.next_event()) is h11.NEED_DATA or type(event) is h11.Data:
                 # A fast caller, or one with tiny chunks, would hold up other tasks.
-                await defer_if_long(Work.REQUEST)
+                await self._defer(Work.REQUEST)
                 if not isinstance(event, h11.Data):
                     self._parser.receive_data(await self._reader.read(_PART_BYTES))
                 elif len(body) + len(event.data) > limit_bytes:
@@ -188,6 +193,9 @@ class Connection:
                 "other callers take the memory that this node has for them: try again, or use "
                 "another node",
             )
+
+    def has_caller_ended(self) -> bool:
+        return self._has_ended
 
     def end_with_caller(self) -> None:
         self._ends_with_caller = True
@@ -220,6 +228,9 @@ class Connection:
                 response = text_response(refusal.status, str(refusal))
                 response = response._replace(headers=refusal.headers)
             self.waiting_since_s = self._loop.time()
+            # Busy connections are never evicted, and would keep all other callers out.
+            if self._is_crowded() and self._loop.time() >= self._yields_at_s:
+                self._is_stopping = True
             await self._send(response)
             if self._is_stopping or self._parser.their_state not in (h11.DONE, h11.MUST_CLOSE):
                 return await self._linger()
@@ -275,7 +286,7 @@ class Connection:
         has_begun = False
         while True:
             # Pipelined requests are already in memory, and must not hold up other tasks.
-            await defer_if_long(Work.REQUEST)
+            await self._defer(Work.REQUEST)
             data, self._unparsed = self._unparsed[:room_bytes], self._unparsed[room_bytes:]
             room_bytes -= len(data)
             is_end = not data
@@ -300,6 +311,14 @@ class Connection:
                     raise Refusal(HTTPStatus.REQUEST_URI_TOO_LONG, f"the target {limit}")
                 raise Refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"the headers {limit}")
             self._unparsed = await self._reader.read(room_bytes)
+
+    async def _defer(self, work: Work) -> None:
+        """As ``defer_if_long``. The node's own delay is no reason for an eviction."""
+        since_s, self.waiting_since_s = self.waiting_since_s, None
+        try:
+            await defer_if_long(work)
+        finally:
+            self.waiting_since_s = since_s
 
     @asynccontextmanager
     async def _waiting_for_caller(self, unsent_bytes: int = 0) -> AsyncIterator[None]:
@@ -363,7 +382,7 @@ class Connection:
         async with self._waiting_for_caller(len(data)):
             for at in range(0, len(data) or 1, _PART_BYTES):
                 if at:
-                    await defer_if_long(Work.READ)
+                    await self._defer(Work.READ)
                 if data:  # an empty chunk would end a stream
                     events.append(h11.Data(data[at : at + _PART_BYTES]))
                 if is_last and at + _PART_BYTES >= len(data):

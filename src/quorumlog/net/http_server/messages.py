@@ -42,6 +42,10 @@ class Exchange(Protocol):
         """
         ...
 
+    def has_caller_ended(self) -> bool:
+        """Whether the caller has closed its side of the connection."""
+        ...
+
     def end_with_caller(self) -> None:
         """From now on, cancel the handler when the caller closes its side of the connection."""
         ...
@@ -104,6 +108,7 @@ class HttpLimits:
         evict_after_s: if the server is full, it closes a connection that has waited this long for
             its caller.
         memory_wait_s: a request that gets no memory in this time is refused.
+        yield_after_s: while callers wait for a connection, an older one ends with its response.
     """
 
     connections: int = 256
@@ -113,3 +118,4 @@ class HttpLimits:
     idle_s: float = 120.0
     evict_after_s: float = 0.25
     memory_wait_s: float = 10.0
+    yield_after_s: float = 1.0

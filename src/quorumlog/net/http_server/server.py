@@ -25,6 +25,8 @@ from quorumlog.runtime.tasks import Tasks, Wakeup
 STOP_S: Final = 2.0
 """When the server closes, the requests in progress have this time for their responses."""
 
+_ACCEPTS: Final = 16
+"""At a time. With one, a busy event loop would accept callers more slowly than it serves them."""
 _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -54,7 +56,10 @@ class HttpServer:
         """The caller closes ``listening`` after the server."""
         self.ssl_context = ssl_context
         self.responses: Counter[int] = Counter()
-        self._services = Services(self._respond, limits, new_memory, self._responded)
+        self._is_crowded = False
+        self._services = Services(
+            self._respond, limits, new_memory, self._responded, lambda: self._is_crowded
+        )
         self._listening = listening
         self._handler = handler
         self._limits = limits
@@ -86,14 +91,19 @@ class HttpServer:
         while True:
             await self._caller_arrived()
             while len(self._connections) >= self._limits.connections:
+                self._is_crowded = True
                 await self._make_room()
+            self._is_crowded = False
             try:
-                accepted, remote = self._listening.accept()
+                self._accept_some()
             except (BlockingIOError, ConnectionError):
-                continue  # the caller has given up
+                continue  # no further caller waits, or it has given up
             except OSError:
                 await asyncio.sleep(_RETRY_S)
-                continue
+
+    def _accept_some(self) -> None:
+        for _ in range(min(_ACCEPTS, self._limits.connections - len(self._connections))):
+            accepted, remote = self._listening.accept()
             connection = Connection(accepted, remote[:2], self._services)
             self._connections.add(connection)
             self._serving.start(self._serve(connection), "http-connection")
