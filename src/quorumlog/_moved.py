@@ -15,6 +15,7 @@ from typing import Final
 MOVED: Final = {
     "eventstore.aio_subscription": "eventstore.subscription",
     "system": "runtime.system",
+    "embedded.byte_semaphore": "runtime.byte_semaphore",
     "channels": "net.channels",
     "tls": "net.tls",
     "api._pb": "protocol._pb",

@@ -16,7 +16,6 @@ import quorumlog
 from quorumlog.embedded import EmbeddedLog, aio_opening
 from quorumlog.embedded import open as open_log
 from quorumlog.embedded.aio import AsyncLog, Executors
-from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.options import Options
 from quorumlog.errors import (
     Closed,
@@ -30,6 +29,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import LogConfig
+from quorumlog.runtime.byte_semaphore import ByteSemaphore
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 

@@ -35,7 +35,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog import lazy
-from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts
@@ -59,6 +58,7 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.ports import Executor
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.byte_semaphore import ByteSemaphore
 from quorumlog.runtime.checks import many_records
 from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
