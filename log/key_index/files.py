@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from contextlib import closing, suppress
 
-from quorumlog.log.key_index.store import Conversion, KeyStore
+from quorumlog.log.key_index.store import Conversion, KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name
 from quorumlog.ports import Disk
@@ -24,7 +24,10 @@ class IndexFiles:
         runs: their directory. An embedded log has none for them, so it can be copied file by file.
     """
 
-    def __init__(self, disk: Disk, root: str, stem: str = "") -> None:
+    def __init__(
+        self, disk: Disk, root: str, stem: str = "", budget: RowBudget | None = None
+    ) -> None:
+        self._budget = budget
         self._disk = disk
         self._root = root
         self.runs = f"{root}/{stem}.runs" if stem else root
@@ -45,7 +48,7 @@ class IndexFiles:
         # Imported here, because most nodes have no key index.
         from quorumlog.log.key_index.runs.store import RunKeyStore
 
-        store = RunKeyStore(self._disk, self._root, self.runs)
+        store = RunKeyStore(self._disk, self._root, self.runs, self._budget)
         if not self._disk.exists(self.sqlite):
             return store
         if not self._take_stamp():

@@ -204,6 +204,28 @@ class KeyStore(Protocol):
     def close(self) -> None: ...
 
 
+class RowBudget:
+    """The memory that several stores share for their unflushed rows. Any thread may call it.
+
+    No store flushes another. So those with less than an equal part get one half, and the others
+    flush when the sum exceeds the other half.
+    """
+
+    def __init__(self, limit_bytes: int) -> None:
+        self._half_bytes = limit_bytes // 2
+        self._sizes: dict[object, int] = {}
+
+    def count(self, store: object, size_bytes: int) -> None:
+        self._sizes[store] = size_bytes
+
+    def forget(self, store: object) -> None:
+        self._sizes.pop(store, None)
+
+    def is_exceeded_by(self, store: object) -> bool:
+        is_large = self._sizes.get(store, 0) * len(self._sizes) > self._half_bytes
+        return is_large and sum(self._sizes.copy().values()) > self._half_bytes
+
+
 class Conversion(NamedTuple):
     """The store of an earlier release, which serves until the ``new`` one is built from the log.
 

@@ -11,6 +11,7 @@ Readers take no lock. They use a :class:`View`, and begin again if a merge has c
 """
 
 import errno
+import sys
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -29,7 +30,7 @@ from quorumlog.log.key_index.runs.blocks import (
 from quorumlog.log.key_index.runs.merging import Join, chunks_of_memory, chunks_of_runs, merge
 from quorumlog.log.key_index.runs.rows import RemovedOffsets, State
 from quorumlog.log.key_index.runs.run import Run, RunWriter, Value
-from quorumlog.log.key_index.store import DamagedIndex
+from quorumlog.log.key_index.store import DamagedIndex, RowBudget
 from quorumlog.log.segments.disk_errors import (
     IgnoredOSErrors,
     is_full,
@@ -136,7 +137,8 @@ class Layers:
     """The owner of the runs in the directory ``path``, which it creates as long as ``root`` exists.
     Any thread may call it. Methods block, and raise DamagedIndex and StorageError."""
 
-    def __init__(self, disk: Disk, root: str, path: str) -> None:
+    def __init__(self, disk: Disk, root: str, path: str, budget: RowBudget | None = None) -> None:
+        self._budget = budget or RowBudget(sys.maxsize)
         self.view = View((), Memory(b""))
         self._disk = disk
         self._root = root
@@ -187,18 +189,23 @@ class Layers:
     def add(self, new: dict[bytes, bytes], state: State) -> None:
         """Add rows, atomically with ``state``. The caller must not use ``new`` again."""
         # First, so that an error leaves the index as it was.
-        if self.view.memory.size_bytes >= self._flush_bytes:
+        if self.view.memory.size_bytes >= self._flush_bytes or self._budget.is_exceeded_by(self):
             self._make_room()
         with self._changing:
             if self._is_closed:
                 raise self._closed()
             self.view.memory.add(new, state.encode())
+            self._budget.count(self, self.view.memory.size_bytes)
+        # Now, because the next rows may take long. They would also raise the error.
+        if self._budget.is_exceeded_by(self):
+            with suppress(StorageError):
+                self.flush()
 
     def _make_room(self) -> None:
         try:
             self.flush()
         except StorageError:
-            if self._flush_bytes >= MAX_MEMORY_BYTES:
+            if self._flush_bytes >= MAX_MEMORY_BYTES or self._budget.is_exceeded_by(self):
                 raise
             self._flush_bytes += FLUSH_BYTES
 
@@ -314,11 +321,13 @@ class Layers:
         self._is_closed = True
         with self._merging, self._changing:
             self._abandon_merges()
+            self._budget.forget(self)
             for run in self.view.runs:
                 run.blocks.close()
 
     def _show(self, view: View) -> None:
         before, self.view = self.view, view
+        self._budget.count(self, view.memory.size_bytes)
         for run in before.runs:
             if run not in view.runs:
                 run.blocks.close()

@@ -31,6 +31,7 @@ from quorumlog.log.key_index.store import (
     Entry,
     Found,
     Removals,
+    RowBudget,
 )
 from quorumlog.ports import Disk
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
 _FLUSH_S: Final = 5.0
-"""Rows wait this long for a flush. That bounds the memory of a node with many partitions."""
+"""Rows wait this long for a flush."""
 _PURGE_S: Final = 3600.0
 """The keys and ids of removed records leave the files after this time, even if they are few."""
 _PURGE_BYTES_PER_RECORD: Final = 256
@@ -60,8 +61,8 @@ class RunKeyStore:
     """A :class:`~quorumlog.log.key_index.store.KeyStore`, which documents the methods. Its files
     are in the directory ``path``, which is the data directory ``root`` or below it."""
 
-    def __init__(self, disk: Disk, root: str, path: str) -> None:
-        self._layers = Layers(disk, root, path)
+    def __init__(self, disk: Disk, root: str, path: str, budget: RowBudget | None = None) -> None:
+        self._layers = Layers(disk, root, path, budget)
         self._read = self._layers.read
         self._flush_at_s: float | None = None
         self._purge_at_s = -inf

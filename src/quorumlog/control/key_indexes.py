@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.files import IndexFiles
-from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore
+from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
@@ -65,9 +65,14 @@ class FileKeyStores:
     def __init__(self, disk: Disk, root: str) -> None:
         self._disk = disk
         self._root = root
+        self._budget: RowBudget | None = None
+
+    def limit_memory(self, limit_bytes: int) -> None:
+        """The stores that are opened from now on share this much for their unflushed rows."""
+        self._budget = RowBudget(limit_bytes)
 
     def files_of(self, group: RaftGroupId) -> IndexFiles:
-        return IndexFiles(self._disk, self._root, f"{KEY_INDEXES}/{group}")
+        return IndexFiles(self._disk, self._root, f"{KEY_INDEXES}/{group}", self._budget)
 
     def open(self, group: RaftGroupId) -> KeyStore | Conversion:
         return self.files_of(group).open()
@@ -119,6 +124,8 @@ class KeyIndexReconciler:
         self._host = host
         self._metadata = metadata
         self._stores = stores
+        if isinstance(stores, FileKeyStores):  # the others have no file to flush to
+            stores.limit_memory(host.budgets.key_row_bytes)
         self._has_descriptors = has_descriptors
         self._executor = executor
         self._reader = reader

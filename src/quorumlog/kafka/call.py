@@ -41,6 +41,7 @@ from quorumlog.kafka.wire.frames import response_frame
 from quorumlog.kafka.wire.primitives import Request, Response
 from quorumlog.metadata.model import Topic
 from quorumlog.partition.leader import LedPartition
+from quorumlog.runtime.intake import Intake
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
@@ -86,6 +87,7 @@ class KafkaNode:
         largest_times: searches partitions for their records with the largest time.
         codec_warnings: limits the log lines about a missing compression library.
         transactions: the way to the coordinator of transactions, which may be at this node.
+        intake: limits the bytes of the requests that arrive at a time, with the stream port.
         groups: the coordinator of the consumer groups whose tables this node leads.
         topic_rules: how each topic checks and stores batches.
     """
@@ -107,6 +109,7 @@ class KafkaNode:
     largest_times: LargestTimes = field(default_factory=LargestTimes)
     codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
     transactions: NodeTransactions = field(kw_only=True)
+    intake: Intake = field(default_factory=Intake, kw_only=True)
     groups: Coordinator = field(init=False)
     topic_rules: TopicRules = field(init=False)
 

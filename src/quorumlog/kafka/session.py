@@ -51,6 +51,7 @@ from quorumlog.kafka.turns import Turns, outlives_client
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
+from quorumlog.runtime.intake import LARGE_BYTES
 from quorumlog.runtime.scheduler import CLIENT, Work, defer, defer_if_long
 from quorumlog.types import Buffer
 
@@ -113,7 +114,7 @@ class Session:
         self._counted: connections.Peer | None = None
         """The entry under which the connection counts for the quota of its principal."""
         self._pacing = Pacing(node.tenants.rates, closing)
-        self._unanswered = Unanswered(stream, closing)
+        self._unanswered = Unanswered(stream, closing, node.broker.is_crowded)
         self._turns = Turns(node.broker.admission, self._peer)
         self._admit_by_s = self._loop.time() + ADMISSION_S
         self._idle_limit = Alarm(self._idle_for_too_long)
@@ -195,11 +196,13 @@ class Session:
             size_bytes = int.from_bytes(stream.take(_SIZE_BYTES))
             if size_bytes > MAX_OPEN_REQUEST_BYTES:
                 self._check_size(size_bytes)
-            if size_bytes <= LARGE_REQUEST_BYTES:
+            if size_bytes <= LARGE_BYTES:
                 await self._take(size_bytes)
+            elif size_bytes <= LARGE_REQUEST_BYTES:
+                await self._take_with_permit(size_bytes)
             else:
                 async with self._node.large_requests:
-                    await self._take(size_bytes)
+                    await self._take_with_permit(size_bytes)
             if self._unanswered.is_full:
                 await self._unanswered.wait_for_room()
             # So a client that does not read has few responses in memory, however many it asks for.
@@ -260,6 +263,13 @@ class Session:
         # Check the credentials before a large frame is read. Its request has no name yet.
         if not self._may_stay():
             self._admit("/kafka", CHECKED)
+
+    async def _take_with_permit(self, size_bytes: int) -> None:
+        permit = await self._node.intake.permit(size_bytes)
+        try:
+            await self._take(size_bytes)
+        finally:
+            permit.close()
 
     async def _take(self, size_bytes: int) -> None:
         """Read the frame whose size has just arrived, handle it, and send or queue its response."""

@@ -21,7 +21,7 @@ TRANSFER_S: Final = 60.0
 DELIVERY_S: Final = 2.0
 """After its last response, a connection that closes waits this long for the client to close too."""
 
-_BUFFER_BYTES: Final = 512 * 1024
+_BUFFER_BYTES: Final = 128 * 1024
 """With this much unread, the socket is read only as far as the session waits for it."""
 _LARGE_PART_BYTES: Final = 4096
 """Smaller parts are joined, when they arrive and before a write: a copy costs less than a buffer of

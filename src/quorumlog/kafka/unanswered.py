@@ -7,6 +7,7 @@ batches of many requests at once, and their responses then leave in one write.
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
@@ -14,6 +15,7 @@ from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.call import Later
 from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.stream import Stream
+from quorumlog.replication.batch_memory import SMALL_BYTES
 from quorumlog.types import Buffer
 
 MAX_BATCHES: Final = 2048
@@ -30,7 +32,9 @@ class Unanswered:
         is_full: the connection has to wait for room before it reads the next request.
     """
 
-    def __init__(self, stream: Stream, closing: Closing) -> None:
+    def __init__(self, stream: Stream, closing: Closing, is_crowded: Callable[[], bool]) -> None:
+        """While the node ``is_crowded`` with uncommitted batches, one large request fills it."""
+        self._is_crowded = is_crowded
         self.is_full = False
         self._stream = stream
         self._closing = closing
@@ -45,7 +49,7 @@ class Unanswered:
         self._requests.append(request)
         self._batches += request.batches
         self._size_bytes += request.call.size_bytes
-        self.is_full = self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
+        self.is_full = self._lacks_room()
         if len(self._requests) == 1:
             self._send_ready()
 
@@ -65,6 +69,11 @@ class Unanswered:
         self.is_full = False
         self._watch(None)
         self._alarm.close()
+
+    def _lacks_room(self) -> bool:
+        if self._size_bytes > SMALL_BYTES and self._is_crowded():
+            return True
+        return self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
 
     async def _next_write(self) -> None:
         self._waiter = asyncio.get_running_loop().create_future()
@@ -91,7 +100,7 @@ class Unanswered:
             self.close()
             self._stream.fail(error)
         if self.is_full:
-            self.is_full = self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
+            self.is_full = self._lacks_room()
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 

@@ -90,6 +90,7 @@ from quorumlog.node.joining.other_clusters import OtherClusters
 from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.lifecycle import Lifecycle
 from quorumlog.node.loop_watch import LoopWatch
+from quorumlog.node.memory_total import find_budgets
 from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.ports.access import Access
 from quorumlog.node.ports.clear_text import warn_if_exposed
@@ -107,7 +108,9 @@ from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.budgets import Budgets
 from quorumlog.runtime.former_names import KeepsFormerNames
+from quorumlog.runtime.intake import Intake
 from quorumlog.runtime.logger import get_logger, set_level
 from quorumlog.runtime.pinned_disk import PinnedDisk
 from quorumlog.runtime.system import (
@@ -238,6 +241,8 @@ class Node(KeepsFormerNames):
             stack.callback(pool.close)
         executors = Executors(*threads)
         executor = executors.disk
+        self._budgets = await executor.run(self._find_budgets)
+        self._intake = Intake(self._budgets.intake_bytes)
 
         # The files that the settings name come first. So a wrong one leaves no data directory.
         keys = await executor.run(lambda: load_keys(config))
@@ -280,13 +285,21 @@ class Node(KeepsFormerNames):
         if sockets.http is not None:
             self._serve_http(stack, sockets.http, executor)
 
+    def _find_budgets(self) -> Budgets:
+        return find_budgets(self.config.memory_bytes, has_own_process=self._has_own_process)
+
     async def _bind_ports(self, stack: contextlib.AsyncExitStack, executor: Executor) -> _Sockets:
         """Bind all ports but that of gossip, and set the attributes with their addresses."""
         config = self.config
-        streams = StreamListener(self._capacity.stream_connections, self._certificates)
+        streams = StreamListener(
+            self._capacity.stream_connections, self._certificates, self._intake
+        )
         stack.push_async_callback(streams.close)
         self._server, self.address = bind_server(
-            config, self._certificates, self._capacity.grpc_connections
+            config,
+            self._certificates,
+            self._capacity.grpc_connections,
+            self._budgets.grpc_window_bytes,
         )
         stack.push_async_callback(self._server.stop, _STOP_GRACE_S)
         await streams.start(config.listen, self.address, config.stream_port)
@@ -320,6 +333,7 @@ class Node(KeepsFormerNames):
             certificates=outgoing(self._certificates),
             metadata=tokens.metadata,
             identify=self._calls.identify,
+            queue_bytes=self._budgets.peer_bytes,
         )
         stack.push_async_callback(self._peers.close)
 
@@ -358,7 +372,7 @@ class Node(KeepsFormerNames):
         bucket = open_node_bucket(stack, config, resources.disk)
         core = NodeCore(
             stack,
-            core_config(config, keys, bucket, self._bucket_token),
+            core_config(config, keys, bucket, self._bucket_token, self._budgets),
             resources,
             node_id=self.node_id,
             directory=self._data.groups,
@@ -519,6 +533,7 @@ class Node(KeepsFormerNames):
             self._server.services.tenants,
             directory=str(config.data_dir),
             transactions=self._server.services.transactions,
+            intake=self._intake,
         )
         self._metrics.limits.kafka_groups = node.groups
         connections = self._capacity.kafka_connections

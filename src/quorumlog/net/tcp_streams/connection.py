@@ -5,13 +5,14 @@ import contextlib
 import socket
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
 from quorumlog.errors import ProtocolError
 from quorumlog.net.silence import SilenceWatch
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog.net.tls.session import TlsSession, begins_tls
+from quorumlog.runtime.intake import LARGE_BYTES, Intake, Permit
 from quorumlog.runtime.tasks import Wakeup
 
 MAX_UNREAD_BYTES: Final = 1024 * 1024
@@ -42,6 +43,11 @@ class TcpConnection(asyncio.Protocol):
         """With ``accepts_tls``, the connection turns TLS on if the other side begins with it."""
         self._accepts_tls = accepts_tls
         self.decoder = MessageDecoder(max_message_bytes)
+        self.intake: Intake | None = None
+        """With it, a large message is read only when the receiver waits, and has got a permit."""
+        self._permit: Permit | None = None
+        self._is_permitted = False
+        """Whether the permit is for the incomplete message, and not for an earlier one."""
         self.is_closed = False
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done when the socket is closed."""
@@ -122,7 +128,7 @@ class TcpConnection(asyncio.Protocol):
                     raise self._error
                 return None
             self._received_in_a_row = 0
-            await self._readable.wait()
+            await self._next_arrival()
         return self._take()
 
     async def deliver(self, handler: Handler) -> bool:
@@ -144,7 +150,7 @@ class TcpConnection(asyncio.Protocol):
             self._received_in_a_row = 0
             self._handler = handler
             try:
-                await self._readable.wait()
+                await self._next_arrival()
             finally:
                 self._handler = None
         return True
@@ -158,10 +164,44 @@ class TcpConnection(asyncio.Protocol):
     def _take(self) -> bytes:
         message = self._unread.popleft()
         self._unread_bytes -= len(message) + _MESSAGE_COST_BYTES
-        if not self._is_reading and self._unread_bytes <= MAX_UNREAD_BYTES and not self.is_closed:
-            self._is_reading = True
-            self._transport.resume_reading()
+        if not self._is_reading:
+            self._control_flow()
         return message
+
+    def _next_arrival(self) -> Awaitable[None]:
+        """The receiver has passed on all earlier messages when it waits here."""
+        if self.intake is not None and not self._is_permitted:
+            self._return_permit()
+            if self._lacks_permit():
+                return self._get_permit(self.intake)
+        return self._readable.wait()
+
+    async def _get_permit(self, intake: Intake) -> None:
+        self._permit = await intake.permit(self.decoder.arriving_bytes)
+        self._is_permitted = True
+        if self.is_closed:
+            self._return_permit()
+        self._control_flow()
+
+    def _lacks_permit(self) -> bool:
+        if self.intake is None or self._is_permitted:
+            return False
+        return self.decoder.arriving_bytes > LARGE_BYTES
+
+    def _return_permit(self) -> None:
+        if self._permit is not None:
+            self._permit.close()
+            self._permit = None
+
+    def _control_flow(self) -> None:
+        max_bytes = MAX_UNREAD_BYTES if self.intake is None else LARGE_BYTES
+        may_read = self._unread_bytes <= max_bytes and not self._lacks_permit()
+        if may_read != self._is_reading and not self.is_closed:
+            self._is_reading = may_read
+            if may_read:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
 
     def _write_encrypted(self, session: TlsSession, message: bytes) -> None:
         first_bytes = _ENCRYPTED_BYTES - PREFIX_BYTES
@@ -187,6 +227,7 @@ class TcpConnection(asyncio.Protocol):
 
     def _end(self) -> None:
         self.is_closed = True
+        self._return_permit()
         self._writable.notify()
         self._readable.notify()
 
@@ -216,6 +257,8 @@ class TcpConnection(asyncio.Protocol):
             else:
                 records = self._decrypt(self._tls, data)
                 messages = [each for record in records for each in self.decoder.feed(record)]
+            if messages:
+                self._is_permitted = False
             if self._handler is not None:
                 for count, message in enumerate(messages, 1):
                     if self._handler(message):
@@ -224,7 +267,9 @@ class TcpConnection(asyncio.Protocol):
                         del messages[:count]
                         break
                 else:
-                    return
+                    if self._permit is None and not self._lacks_permit():
+                        return
+                    messages = []
         except Exception as error:  # the receiving task raises it
             self._error = error
             self.close()
@@ -232,10 +277,9 @@ class TcpConnection(asyncio.Protocol):
         for message in messages:
             self._unread.append(message)
             self._unread_bytes += len(message) + _MESSAGE_COST_BYTES
-        if self._unread_bytes > MAX_UNREAD_BYTES and self._is_reading:
-            self._is_reading = False
-            self._transport.pause_reading()
-        if messages:
+        self._control_flow()
+        has_used_permit = self._permit is not None and not self._is_permitted
+        if messages or has_used_permit or self._lacks_permit():
             self._readable.notify()
 
     def eof_received(self) -> None:

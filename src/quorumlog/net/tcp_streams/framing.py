@@ -25,6 +25,11 @@ class MessageDecoder:
         """Whether no part of a message has arrived."""
         return not self._incomplete
 
+    @property
+    def arriving_bytes(self) -> int:
+        """The whole size of the incomplete message, as far as it is known."""
+        return self._needed_bytes if self._incomplete else 0
+
     def feed(self, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes.
 

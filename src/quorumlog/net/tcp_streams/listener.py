@@ -19,6 +19,7 @@ from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import NodeCertificates
+from quorumlog.runtime.intake import Intake
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import MAX_MESSAGE_BYTES
 
@@ -40,9 +41,14 @@ class StreamListener:
     on gRPC."""
 
     def __init__(
-        self, max_connections: int = 0, certificates: NodeCertificates | None = None
+        self,
+        max_connections: int = 0,
+        certificates: NodeCertificates | None = None,
+        intake: Intake | None = None,
     ) -> None:
-        """``max_connections``: beyond this number, only other nodes get a connection."""
+        """``max_connections``: beyond this number, only other nodes get a connection. ``intake``
+        limits the messages of clients. Those wait for Raft, so Raft must not wait for them."""
+        self._intake = intake
         self.port = 0
         self._max_connections = max_connections
         self._context = None
@@ -140,6 +146,7 @@ class StreamListener:
         has_room = len(self._connections) - self._handshakes <= self._max_connections
         if offered and (has_room or offered.is_node) and offered.stream.attach(connection):
             connection.decoder.max_message_bytes = MAX_MESSAGE_BYTES
+            connection.intake = None if offered.is_node else self._intake
             await connection.send(ACCEPTED)
         else:
             connection.close()
