@@ -44,6 +44,7 @@ from sim.mutants_of_groups import GROUP_MUTANTS
 from sim.mutants_of_journal import JOURNAL_MUTANTS
 from sim.mutants_of_kafka import KAFKA_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
+from sim.mutants_of_loading import LOADING_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
 from sim.mutants_of_pipeline import PIPELINE_MUTANTS
@@ -497,5 +498,6 @@ MUTANTS: Final = (
     *RESTORE_MUTANTS,
     *TIERING_MUTANTS,
     *READ_MUTANTS,
+    *LOADING_MUTANTS,
     *TRANSACTION_MUTANTS,
 )

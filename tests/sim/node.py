@@ -46,6 +46,7 @@ from sim.network import SimNetwork
 from sim.page_cache import PageCache
 from sim.process import Process, State
 from sim.rpc import REFUSED, RpcFabric, RpcServer
+from sim.slow_loading import SlowLoading
 from sim.trace import Trace
 
 _LATE_READS = ExecutorSpeed(longest_s=0.01, slow_chance=0.1, slow_s=0.3)
@@ -72,6 +73,7 @@ class NodeSettings:
     disk_bytes: int | None = None
     """The size of the disk, or None for no limit."""
     cache_misses: float = 0.0
+    loading_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +187,9 @@ class SimNode:
         self._key_stores.cached_share = 0.5
         # The seed has chosen the wall clock, so this takes no number from its other generators.
         self._read_rng = random.Random(f"{node_id}/reads/{self.clock.wall_ms()}")
+        self.loading = SlowLoading(
+            world.settings.loading_s, world.settings.replication.small_backlog
+        )
         self.incarnation = 0
         self.may_fail = False
         """A disk error was injected, so this process may fence replicas or end."""
@@ -352,6 +357,7 @@ class SimNode:
             on_event=self._replica_event,
         )
         host, controller, broker = core.host, core.controller, core.broker
+        self.loading.attach(core)
         _watch_removals(host, lambda group: self.on_left(self.node_id, group))
         self._earlier_metadata = self.newest_metadata
         self._earlier_journal_writes = self.journal_writes

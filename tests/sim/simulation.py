@@ -49,6 +49,7 @@ from sim.quotas import Tenant, with_quotas
 from sim.reassignment import Operator
 from sim.rpc import RpcFabric
 from sim.slow_disks import SlowDisks
+from sim.slow_loading import with_slow_loading
 from sim.streams.cluster import StreamNetwork, with_real_transport
 from sim.survey import Survey
 from sim.swarm import NEVER_S, REPLACED_AFTER_S, Swarm, rng_for
@@ -131,7 +132,7 @@ def _pacing(seed: int) -> AbstractContextManager[object]:
 
 def swarm_of(seed: int) -> Swarm:
     """Return the settings with which :func:`run` runs a seed."""
-    return with_quotas(_workloads_of(seed))
+    return with_slow_loading(with_quotas(_workloads_of(seed)))
 
 
 def _workloads_of(seed: int) -> Swarm:
@@ -604,6 +605,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
             idle_after_s=swarm.quiesce_after_s,
             loop_flush_s=swarm.loop_flush_s,
             journal=swarm.journal,
+            small_backlog=0 if swarm.loading_s else ReplicationConfig().small_backlog,
             reserve_bytes=swarm.disk_bytes,
             disk_full_retry_s=0.2 if swarm.disk_bytes else 1.0,
             clock_interval_s=1.0 if swarm.wrong_clocks else 10.0,
@@ -617,6 +619,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
         ),
         limits=Limits(),
         cache_misses=swarm.cache_misses,
+        loading_s=swarm.loading_s,
         scrubs="corruption" in swarm.faults,
         retention=RetentionConfig(
             interval_s=0.25,

@@ -170,6 +170,8 @@ class Swarm:
     """The wall clock of one node is wrong by minutes to days."""
     cache_misses: float = 0.0
     """The share of reads that the page cache cannot serve (:mod:`sim.page_cache`)."""
+    loading_s: float = 0.0
+    """How long a table or a key index takes to load (:mod:`sim.slow_loading`)."""
     real_transport: bool = False
     """Messages between nodes pass through the real streams (:mod:`sim.streams.cluster`)."""
     era: str = ""
