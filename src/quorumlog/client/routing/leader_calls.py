@@ -198,6 +198,7 @@ class LeaderCalls:
         deadline_s = start_s + call.timeout_s
         backoff: Backoff | None = None
         followed: str | None = None
+        refused_by: str | None = None
         while True:
             if call.doubt is not None and call.doubt.exists:
                 # A new topic of this name knows nothing of the earlier attempts.
@@ -225,8 +226,14 @@ class LeaderCalls:
                     if hint not in (None, address, avoid, followed):
                         followed = hint
                         continue
-                    if call.failure is None or not _says_less(error, limit_s, call.failure):
+                    # A follower that points back to the leader must not hide what that has said.
+                    points_back = hint is not None and hint == refused_by
+                    if call.failure is None or not (
+                        points_back or _says_less(error, limit_s, call.failure)
+                    ):
                         call.failure = error
+                        is_refusal = type(error) is Unavailable and error.is_answer
+                        refused_by = address if is_refusal else None
             backoff = backoff or Backoff(*BACKOFF_S, self._rng)
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(call.timeout_s):
