@@ -125,6 +125,8 @@ class QuorumlogError(Exception):
     """For the status of a call that concerns several partitions."""
     _is_permanent: bool = False
     """Whether an ``OutcomeUnknown`` stands for a partial write that no retry can complete."""
+    _signals_overload: bool = False
+    """Whether the caller should send less."""
 
     @property
     def _is_lost_login(self) -> bool:
@@ -503,6 +505,7 @@ class Overloaded(Unavailable):
     """A limit of concurrent work or of memory is reached. The request may succeed later."""
 
     reason = "OVERLOADED"
+    _signals_overload = True
 
 
 class OutcomeUnknown(QuorumlogError):

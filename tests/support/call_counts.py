@@ -1,5 +1,6 @@
 """Counts calls of Python functions. Unlike a time, the count does not depend on the machine."""
 
+import gc
 import sys
 from collections import Counter
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ def counted_calls():
         if event == "call":
             calls[frame.f_code.co_qualname] += 1
 
+    gc.collect()  # the garbage of earlier tests has callbacks
     before = sys.getprofile()
     sys.setprofile(count)
     try:

@@ -41,9 +41,6 @@ from quorumlog.runtime.tasks import Tasks
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
 
-_ATTEMPT_S: Final = 3.0
-"""Time limit of one attempt. A retry waits for the same batch."""
-
 _PAUSE_S: Final = 0.05
 _MAX_HINTS: Final = 3
 """Maximum number of ``NotLeader`` errors in a row that are followed without a pause."""
@@ -307,7 +304,8 @@ class LeaderRelay:
         hints = 0
         is_write, doubt = doubt is not None, doubt or Doubt()
         while True:
-            limit_s = min(_ATTEMPT_S + held_s, max(deadline_s - loop.time(), _PAUSE_S))
+            # A slow leader gets no retry. The watch moves the call if another node leads.
+            limit_s = max(deadline_s - loop.time(), _PAUSE_S)
             wait = Wait(
                 self._watch if address else None, address or _THIS_NODE, (topic, partition), held_s
             )

@@ -329,6 +329,7 @@ class GrpcStream(Generic[MessageT]):
                 raise lacks_call(self._address, self._method) or NodeTooOld(details) from error
             ended = Unavailable(f"the stream has ended: {details or code.name}")
             ended.is_definite = is_not_connected(details or "")
+            ended._signals_overload = code is grpc.StatusCode.CANCELLED
             raise ended from error
         raise Unavailable("the stream is cancelled") from error
 

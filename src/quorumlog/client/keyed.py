@@ -60,7 +60,7 @@ from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
+from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal, unserved_write
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
@@ -266,10 +266,7 @@ class KeyedCalls:
                 return await self._decided(place[:3], request, doubt, has_id=bool(record_id))
         except Unavailable as error:
             # No attempt has had an effect, or the doubt would have replaced this error.
-            # But programs expect this type when no leader answers in time.
-            raise OutcomeUnknown(
-                f"the records may or may not have been appended: {error}"
-            ) from error
+            raise unserved_write("the records may or may not have been appended", error) from error
         except BaseException as error:
             # A cancellation and the exception of a signal handler leave the outcome unknown too.
             is_unknown = isinstance(error, OutcomeUnknown) or not isinstance(error, QuorumlogError)

@@ -8,20 +8,20 @@ from any replica, and so may be outdated.
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from copy import copy
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
 from quorumlog.client.renewer import Renewals, Renewer
-from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.call_windows import Slot
+from quorumlog.client.routing.leader_calls import RENEWALS, LeaderCalls
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
 from quorumlog.errors import (
     InvalidArgument,
-    OutcomeUnknown,
     QuorumlogError,
     QuotaExceeded,
     Unavailable,
@@ -29,7 +29,7 @@ from quorumlog.errors import (
 )
 from quorumlog.ports import Clock
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
+from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal, unserved_write
 from quorumlog.protocol.names import topic_of_table
 from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
 from quorumlog.protocol.table_results import is_refusal
@@ -111,6 +111,7 @@ class TableCalls:
             topic_id,
             repetition,
             doubt,
+            _lane_of(request.commands[0]) if method == "Write" else None,
         )
 
     async def _from_any_replica(
@@ -125,6 +126,15 @@ class TableCalls:
             return None
         await enter_loop()
         self.nodes.affinity.check_loop(asyncio.get_running_loop())
+        with self.nodes.clock:
+            is_long_poll = bool(getattr(request, "wait_ms", 0))
+            async with Slot(self.nodes.call_windows, (table, method), self.timeout_s, is_long_poll):
+                return await self._from_one_of(replicas, method, request, kind)
+
+    async def _from_one_of(
+        self, replicas: list[str], method: str, request: Any, kind: type[MessageT]
+    ) -> MessageT | None:
+        table = request.table
         self.rng.shuffle(replicas)
         # Staying with one replica keeps the reads from going back in time.
         replicas.sort(key=lambda address: address != self._local.get(table))
@@ -172,6 +182,15 @@ class TableCalls:
             return ()  # alone, those that store nothing are accepted
         topic_id = TopicId(response.topic_id)
         return [(topic_id, result) for result in response.results[:]]
+
+
+def _lane_of(command: pb.Command) -> Hashable:
+    """The commands of a call are all of one kind. One that waits for another topic must not fill
+    the window of those that do not."""
+    if command.renew or command.revoke:
+        return RENEWALS
+    parts = command.transaction.parts
+    return parts[0].topic if parts else bool(command.await_parts)
 
 
 class ClusterTable:
@@ -233,10 +252,7 @@ class ClusterTable:
             try:
                 topic_id, result = await self._creating(lambda: self._send(command, doubt))
             except Unavailable as error:
-                # Also without doubt: programs expect this type when no leader answers in time.
-                raise OutcomeUnknown(
-                    f"the table may or may not have been changed: {error}"
-                ) from error
+                raise unserved_write("the table may or may not have been changed", error) from error
             self._topic_id = self._topic_id or topic_id
             if not command.request_id:
                 doubt.resolve()  # a late renewal or revocation does not contradict this result

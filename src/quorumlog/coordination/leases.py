@@ -248,23 +248,22 @@ async def granted(kind: type[L], port: TablePort, grant: pb.Grant) -> tuple[L, b
     """
     await port.open()
     for _ in range(_GRANT_ATTEMPTS):
-        sent_s = port.now_s()
         # In a task of its own, so that a cancellation still learns which lease to revoke.
-        writing = port.start(_outcome(port, pb.Command(request_id=uuid.uuid4().bytes, grant=grant)))
+        writing = port.start(_outcome(port, grant))
         try:
             await asyncio.wait([writing])
         except asyncio.CancelledError:
             port.start(_revoke_granted(port, writing, grant.ttl_ms / 1000), is_cleanup=True)
             raise
-        result = Closed("this client is closed") if writing.cancelled() else writing.result()
-        if isinstance(result, QuorumlogError):
-            raise result
+        outcome = Closed("this client is closed") if writing.cancelled() else writing.result()
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        result, sent_s = outcome
         if not result.lease:
             return None
         lease = kind(port, grant, result.lease, sent_s)
         if lease.remaining_s > lease.ttl_s / 2:
             return lease, result.is_holder
-        # The call has waited for a new leader, and too little of the time remains.
         await lease.revoke()
     raise Unavailable(
         f"table {port.name!r} needs more than half of the time to live to answer: use a ttl_s "
@@ -272,19 +271,35 @@ async def granted(kind: type[L], port: TablePort, grant: pb.Grant) -> tuple[L, b
     )
 
 
-async def _outcome(port: TablePort, command: pb.Command) -> pb.Result | QuorumlogError:
+_Outcome = tuple[pb.Result, float] | QuorumlogError
+"""The result of a grant, and the moment from which its time to live counts."""
+
+
+async def _outcome(port: TablePort, grant: pb.Grant) -> _Outcome:
+    ttl_s = grant.ttl_ms / 1000
+    sent_s = port.now_s()
     try:
-        return await port.write(command)
+        result = await port.write(pb.Command(request_id=uuid.uuid4().bytes, grant=grant))
     except QuorumlogError as error:
         return error
+    now_s = port.now_s()
+    if result.lease and now_s - sent_s > RENEW_AFTER * ttl_s:
+        # It has waited for a leader, or behind other calls. So would another grant.
+        try:
+            async with asyncio.timeout(ttl_s / 2):
+                await port.write(pb.Command(renew=result.lease))
+        except (QuorumlogError, TimeoutError):
+            return result, now_s - ttl_s  # it may have ended
+        return result, now_s
+    return result, sent_s
 
 
-async def _revoke_granted(
-    port: TablePort, writing: "asyncio.Task[pb.Result | QuorumlogError]", ttl_s: float
-) -> None:
-    result = await writing
-    if isinstance(result, pb.Result) and result.lease:
-        await _revoke(port, result.lease, ttl_s)
+async def _revoke_granted(port: TablePort, writing: "asyncio.Task[_Outcome]", ttl_s: float) -> None:
+    outcome = await writing
+    if not isinstance(outcome, QuorumlogError):
+        result, _ = outcome
+        if result.lease:
+            await _revoke(port, result.lease, ttl_s)
 
 
 class Granting(Coroutine[Any, Any, L]):

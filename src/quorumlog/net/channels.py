@@ -45,6 +45,11 @@ _PING_TIMEOUT_MS: Final = 9_000
 """A silent connection ends after the sum of both, within 15 s. A pause of the other process or of
 the network that is shorter than this time limit never ends one."""
 
+MAX_PENDING_CALLS: Final = 2000
+"""gRPC keeps this many new calls that the event loop has not accepted yet, in 13 KiB each. It ends
+further ones with the status CANCELLED, which costs the loop nothing. That is about two seconds of
+work: in a longer queue, most calls would reach the node just before their deadlines."""
+
 _MESSAGES: Final[Options] = (
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
@@ -68,6 +73,9 @@ SERVER_OPTIONS: Final[Options] = (
     ("grpc.server_handshake_timeout_ms", _PING_AFTER_MS + _PING_TIMEOUT_MS),
     # Otherwise two processes could use the same port, and each would get some of the connections.
     ("grpc.so_reuseport", 0),
+    # Between two different limits, gRPC would end calls at random.
+    ("grpc.server.max_pending_requests", MAX_PENDING_CALLS),
+    ("grpc.server.max_pending_requests_hard_limit", MAX_PENDING_CALLS),
 )
 
 PEER_OPTIONS: Final[Options] = (

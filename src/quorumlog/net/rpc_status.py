@@ -180,6 +180,8 @@ def error_from_rpc(
     failure = kind(f"{message} (gRPC status {code.name})")
     if isinstance(failure, Unavailable):
         failure.is_definite = is_not_connected(message)
+    if code is grpc.StatusCode.CANCELLED:
+        failure._signals_overload = True  # see MAX_PENDING_CALLS in channels.py
     return failure
 
 

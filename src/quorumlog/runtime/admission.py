@@ -16,6 +16,7 @@ from typing import Final
 from quorumlog.errors import Overloaded
 from quorumlog.runtime.budgets import DEFAULT_BUDGETS
 from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.runtime.tasks import is_being_cancelled
 from quorumlog.runtime.waiting_line import WaitingLine
 
 _CALL_WEIGHT: Final = 8
@@ -118,11 +119,13 @@ class AdmissionControl:
                 timer.cancel()
 
     def end(self, ticket: Ticket) -> None:
-        """Free the place of a call, if it has one."""
+        """Free the place of a call, if it has one. A cancelled call does that in its own task."""
         if self._places.pop(ticket, None) is not None:
             self._running_weight -= ticket.weight
             self._running_bytes -= ticket.memory_bytes
             if self._line:
+                if is_being_cancelled():
+                    self._line.note_too_late()
                 self._plan_round()
 
     def _has_room(self) -> bool:

@@ -6,7 +6,9 @@ share writes and messages between nodes, however many of them wait.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from quorumlog.errors import ProtocolError, QuorumlogError
@@ -18,6 +20,11 @@ R = TypeVar("R")
 
 _MAX_WAIT_S: Final = 0.02
 """A request waits for the previous call at most this long, so a slow call holds up no others."""
+
+_CROWD: Final = 4
+_CROWDED_WAIT_S: Final = 0.25
+"""A target with this many unanswered calls is *crowded*. A further one would only queue, so its
+group grows until it is full or one of them ends, for up to this time."""
 
 MAX_GROUP_BYTES: Final = 1024 * 1024
 
@@ -36,14 +43,19 @@ class _Group(Generic[Q, R]):
     """Calls to one target that are sent together, in one request.
 
     Attributes:
+        start: wakes the task that sends this group.
         successor: wakes the task that sends the next group.
-        joiners: wake the tasks of all calls but the first.
+        joiners: wake the tasks of all calls, but for one that sends the group.
+        sender: sends the group to a crowded target, for as long as any of its callers waits.
     """
 
     calls: list[_Call[Q, R]]
     size_bytes: int
     max_requests: int
     is_sent: bool = False
+    waiting: int = 0
+    sender: "asyncio.Task[None] | None" = None
+    start: "asyncio.Future[None] | None" = None
     successor: "asyncio.Future[None] | None" = None
     joiners: "list[asyncio.Future[None]]" = field(default_factory=list)
 
@@ -65,7 +77,7 @@ class Resuming:
 
 class CallGroups(Generic[K, Q, R]):
     """A request is sent at once if no other one is in flight to its target. Otherwise it opens or
-    joins a group. The task that opened a group sends it, so nothing runs in the background."""
+    joins a group. The task that opened a group usually sends it. Nothing outlasts its callers."""
 
     def __init__(
         self,
@@ -91,6 +103,8 @@ class CallGroups(Generic[K, Q, R]):
         self._max_wait_s = max_wait_s
         self._newest: dict[tuple[asyncio.AbstractEventLoop, K], _Group[Q, R]] = {}
         """A call from another event loop must not wait for this one. It fails in ``send``."""
+        self._groups: dict[tuple[asyncio.AbstractEventLoop, K], dict[_Group[Q, R], None]] = {}
+        """The unanswered groups of each target, the oldest first."""
 
     async def send(self, target: K, request: Q, size_bytes: int) -> R:
         """Send a request that may be repeated whenever another one of its group has to be."""
@@ -107,7 +121,15 @@ class CallGroups(Generic[K, Q, R]):
                 await _join(loop, newest, call, size_bytes)
             else:
                 limit = min(max(self._first_requests, ahead), self._max_requests)
-                await self._lead(key, _Group([call], size_bytes, limit), newest)
+                group = self._newest[key] = _Group([], 0, limit)
+                groups = self._groups.setdefault(key, {})
+                groups[group] = None
+                if len(groups) > _CROWD:
+                    self._queue(key, group, newest)
+                    await _join(loop, group, call, size_bytes)
+                else:
+                    group.calls, group.size_bytes = [call], size_bytes
+                    await self._lead(key, group, newest)
         finally:
             self._unanswered -= 1
         if call.error is not None:
@@ -126,38 +148,77 @@ class CallGroups(Generic[K, Q, R]):
         group: _Group[Q, R],
         previous: _Group[Q, R] | None,
     ) -> None:
-        loop, target = key
-        self._newest[key] = group
+        """Send ``group`` in the task of its first call."""
+        loop, _ = key
+        if previous is not None:
+            group.start = previous.successor = loop.create_future()
         try:
-            if previous is not None:
-                await self._wait_for(loop, previous)
-            if self._resuming.calls and len(group.calls) < group.max_requests:
-                await asyncio.sleep(0)
-            group.is_sent = True
+            await self._send_group(key, group, self._max_wait_s)
+        finally:
+            self._end(key, group)
+
+    def _queue(
+        self,
+        key: tuple[asyncio.AbstractEventLoop, K],
+        group: _Group[Q, R],
+        previous: _Group[Q, R] | None,
+    ) -> None:
+        """Send ``group`` in a task of its own. Callers time out in a crowd, and the first one
+        would otherwise leave all others to a call each."""
+        loop, _ = key
+        # Those that still wait are full, and must not be overtaken.
+        for ahead in reversed([*islice(reversed(self._groups[key]), 1, 1 + _CROWD)]):
+            _wake(ahead.start)
+        if previous is not None:
+            group.start = loop.create_future()
+
+        async def send() -> None:
+            await asyncio.sleep(0)  # an eager task would send the group without its first call
+            # The calls are then sent alone, and raise such an error in their own tasks.
+            with suppress(Exception):
+                await self._send_group(key, group, _CROWDED_WAIT_S)
+
+        group.sender = loop.create_task(send())
+        group.sender.add_done_callback(lambda _: self._end(key, group))
+
+    async def _send_group(
+        self, key: tuple[asyncio.AbstractEventLoop, K], group: _Group[Q, R], max_wait_s: float
+    ) -> None:
+        loop, target = key
+        if group.start is not None:
+            timer = loop.call_later(max_wait_s, _wake, group.start)
+            try:
+                await group.start
+            finally:
+                timer.cancel()
+        if self._resuming.calls and len(group.calls) < group.max_requests:
+            await asyncio.sleep(0)
+        group.is_sent = True
+        try:
             responses = await self._send(target, [call.request for call in group.calls])
-            for call, response in zip(group.calls, responses, strict=False):
-                call.response = response
         except QuorumlogError as error:
             for call in group.calls:
                 call.error = error
-        finally:
-            if self._newest.get(key) is group:
-                del self._newest[key]
-            # First, so that a full group leaves before the tasks of this one use the processor.
-            if group.successor is not None:
-                _wake(group.successor)
-            for joiner in group.joiners:
-                _wake(joiner)
-            if group.joiners:
-                self._resuming.add(loop)
+        else:
+            for call, response in zip(group.calls, responses, strict=False):
+                call.response = response
 
-    async def _wait_for(self, loop: asyncio.AbstractEventLoop, previous: _Group[Q, R]) -> None:
-        woken = previous.successor = loop.create_future()
-        timer = loop.call_later(self._max_wait_s, _wake, woken)
-        try:
-            await woken
-        finally:
-            timer.cancel()
+    def _end(self, key: tuple[asyncio.AbstractEventLoop, K], group: _Group[Q, R]) -> None:
+        loop, _ = key
+        del self._groups[key][group]
+        if not self._groups[key]:
+            del self._groups[key]
+        # First, so that a full group leaves before the tasks of this one use the processor.
+        _wake(group.successor)
+        newest = self._newest.get(key)
+        if newest is group:
+            del self._newest[key]
+        elif newest is not None and newest.sender is not None:
+            _wake(newest.start)
+        for joiner in group.joiners:
+            _wake(joiner)
+        if group.joiners:
+            self._resuming.add(loop)
 
 
 def _accepts(group: _Group[Q, R], size_bytes: int) -> bool:
@@ -172,14 +233,20 @@ async def _join(
     group.joiners.append(woken)
     group.calls.append(call)
     group.size_bytes += size_bytes
+    group.waiting += 1
     try:
         await woken
     finally:
+        group.waiting -= 1
         if not group.is_sent:
             # This task was cancelled, or the one that was to send the group.
             group.calls.remove(call)
+        if woken.cancelled() and group.sender is not None and not group.waiting:
+            group.is_sent = True  # so that no call joins it
+            group.sender.cancel()
+            await asyncio.wait([group.sender])  # a write learns there whether it is in doubt
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
-    if not waiter.done():
+def _wake(waiter: "asyncio.Future[None] | None") -> None:
+    if waiter is not None and not waiter.done():
         waiter.set_result(None)

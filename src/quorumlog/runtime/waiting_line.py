@@ -19,6 +19,8 @@ class WaitingLine(Generic[T]):
 
     def __init__(self) -> None:
         self._clients: OrderedDict[Hashable, OrderedDict[T, None]] = OrderedDict()
+        self._newcomers_first: OrderedDict[Hashable, None] = OrderedDict()
+        """The same clients, for the turns of the newest calls."""
         self._newest_turns = 0
 
     def __bool__(self) -> bool:
@@ -30,15 +32,17 @@ class WaitingLine(Generic[T]):
     def add(self, call: T, client: Hashable = None) -> None:
         if client not in self._clients:
             self._clients[client] = OrderedDict()
-            self._clients.move_to_end(client, last=not self._newest_turns)
+            self._newcomers_first[client] = None
+            self._newcomers_first.move_to_end(client, last=False)
         self._clients[client][call] = None
 
     def take(self) -> T:
         """Remove and return the call whose turn it is. The line must not be empty."""
-        client, calls = next(iter(self._clients.items()))
-        call, _ = calls.popitem(last=self._newest_turns > 0)
+        client = next(iter(self._newcomers_first if self._newest_turns else self._clients))
+        call, _ = self._clients[client].popitem(last=self._newest_turns > 0)
         self._newest_turns = max(self._newest_turns - 1, 0)
         self._clients.move_to_end(client)
+        self._newcomers_first.move_to_end(client)
         self._drop_if_empty(client)
         return call
 
@@ -46,11 +50,16 @@ class WaitingLine(Generic[T]):
         """Remove ``call``, unless it was taken."""
         if call in self._clients.get(client, ()):
             del self._clients[client][call]
-            self._newest_turns = min(self._newest_turns + 1, _MAX_NEWEST_TURNS)
             self._drop_if_empty(client)
+            self.note_too_late()
+
+    def note_too_late(self) -> None:
+        """Call this if a caller has given up after its turn."""
+        if self._clients:
+            self._newest_turns = min(self._newest_turns + 1, _MAX_NEWEST_TURNS)
 
     def _drop_if_empty(self, client: Hashable) -> None:
         if not self._clients[client]:
-            del self._clients[client]
+            del self._clients[client], self._newcomers_first[client]
             if not self._clients:
                 self._newest_turns = 0

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from quorumlog.client.routing.call_windows import is_overload
 from quorumlog.client.transport import (
     LOG_SERVICE,
     TABLES_SERVICE,
@@ -27,14 +28,18 @@ _OFFERED: Final = frozenset(
 """Release 0.2 has these methods without their streams, so a response has to offer the stream. Just
 trying it is not safe: gRPC may lose the refusal, which would leave a write in doubt."""
 
+_WRITE: Final = TABLES_SERVICE + "Write"
+
 STREAMS: Final = {
-    method: f"{method}Stream"
-    for method in (TABLES_SERVICE + "Get", TABLES_SERVICE + "Write", *sorted(_OFFERED))
+    method: f"{method}Stream" for method in (TABLES_SERVICE + "Get", _WRITE, *sorted(_OFFERED))
 }
 """The unary methods that also exist as a stream of requests with one response each."""
 
-_MAX_IDLE: Final = 4
+_MAX_IDLE: Final = 8
 """The number of unused streams that stay open, for each method."""
+_RENEWALS: Final = "renewals"
+"""Renewals keep their streams apart, because a new one waits for all calls that an overloaded node
+has not accepted yet."""
 
 
 class KeptStreams:
@@ -43,7 +48,7 @@ class KeptStreams:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._idle: dict[str, list[Stream[Any]]] = {method: [] for method in STREAMS}
+        self._idle: dict[str, list[Stream[Any]]] = {use: [] for use in (*STREAMS, _RENEWALS)}
         self._unary = set(_OFFERED)
         """The methods whose streams the node has not offered since the last broken stream."""
 
@@ -51,7 +56,9 @@ class KeptStreams:
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
         """As :meth:`Connection.unary`, for one of ``STREAMS``."""
-        idle = self._idle[method]
+        is_renewal = method == _WRITE and _keeps_lease(request)
+        kept = self._idle[_RENEWALS if is_renewal else method]
+        idle = kept or self._idle[method]
         if idle and idle[-1].has_ended:
             self.close()  # a request on that stream would be in doubt, although no node gets it
         if method in self._unary:
@@ -72,7 +79,9 @@ class KeptStreams:
                 raise Unavailable("the node has ended the call without a response")
         except BaseException as error:
             stream.cancel()
-            if isinstance(error, Unavailable | TimeoutError | NodeTooOld):
+            if isinstance(error, Unavailable | TimeoutError | NodeTooOld) and not is_overload(
+                error
+            ):
                 self.close()  # the others are probably broken too
             if isinstance(error, TimeoutError):
                 if not is_open:
@@ -82,8 +91,8 @@ class KeptStreams:
                 # The node has gone back to an older release. After `close`, this is a unary call.
                 return await self.call(method, request, response_type, timeout_s)
             raise
-        if len(idle) < _MAX_IDLE:
-            idle.append(stream)
+        if len(kept) < _MAX_IDLE:
+            kept.append(stream)
         else:
             stream.cancel()
         return response
@@ -95,3 +104,8 @@ class KeptStreams:
         for idle in self._idle.values():
             while idle:
                 idle.pop().cancel()
+
+
+def _keeps_lease(write: Any) -> bool:
+    """Such commands share a call only with each other."""
+    return any(command.renew or command.revoke for command in write.commands[:1])

@@ -10,6 +10,9 @@ The blocking client can begin a call in the program's own thread, outside of the
 (``runtime/calling_thread.py``). If the leader is known, the first attempt is made there.
 ``await enter_loop()`` moves the rest of the coroutine into the event loop.
 
+A call first takes a slot in the window of its partition and method, and each attempt takes one in
+the window of its node (``call_windows.py``).
+
 Time limits count by a ``LoopClock``, which leaves out the time in which the event loop was blocked.
 A *topic id* tells a topic from an earlier one with the same name. ``ANY_TOPIC`` is 0, and so false.
 """
@@ -23,9 +26,10 @@ from typing import Any, Final, Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from quorumlog.client.routing.call_windows import Slot, is_overload
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes, attempt_limit_s
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up
+from quorumlog.client.routing.retry import BACKOFF_S, OVERLOAD_BACKOFF_S, can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import (
@@ -33,6 +37,7 @@ from quorumlog.errors import (
     NotFound,
     NotLeader,
     OutcomeUnknown,
+    Overloaded,
     QuorumlogError,
     TopicRecreated,
     Unavailable,
@@ -54,6 +59,9 @@ _ListedT = TypeVar("_ListedT", pb.ListOffsetsResponse, pb.Notes)
 PARALLEL_CALLS: Final = 32
 """How many calls are made at once. More would only delay the renewals of leases at the node."""
 
+RENEWALS: Final = object()
+"""The lane of the calls that keep leases. They wait behind no others, here or at the node."""
+
 
 @dataclass(slots=True, eq=False)
 class _Call(Generic[MessageT]):
@@ -61,7 +69,7 @@ class _Call(Generic[MessageT]):
 
     Attributes:
         spent_s: the time of an attempt in the calling thread, which no ``LoopClock`` has measured.
-        failed_address: the node of the last attempt that has failed.
+        failed_address: the node of the last attempt, if another one may do better.
         failure: the error to report if there is no time for another attempt.
     """
 
@@ -75,6 +83,7 @@ class _Call(Generic[MessageT]):
     topic_id: TopicId
     repetition: Message | None
     doubt: Doubt | None
+    lane: Hashable
     spent_s: float = 0.0
     failures: int = 0
     failed_address: str | None = None
@@ -112,6 +121,7 @@ class LeaderCalls:
         topic_id: TopicId = ANY_TOPIC,
         repetition: Message | None = None,
         doubt: Doubt | None = None,
+        lane: Hashable = None,
     ) -> MessageT:
         """Return the leader's response.
 
@@ -124,6 +134,7 @@ class LeaderCalls:
                 hold. The remaining time may be too short to hold it again.
             doubt: that of a write. It gets the error of each attempt. Make the call in its
                 ``with`` block.
+            lane: calls of one method and partition wait for each other only within a lane.
 
         Raises:
             UnknownTopic, PartitionOutOfRange: confirmed by the cluster's metadata.
@@ -142,6 +153,7 @@ class LeaderCalls:
             topic_id,
             repetition,
             doubt,
+            lane,
         )
         if not is_in_loop():
             response = await self._attempt_directly(call)
@@ -150,7 +162,10 @@ class LeaderCalls:
             await enter_loop()
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         with self._nodes.clock as clock:
-            return await self._call(clock, call)
+            start_s = clock.time() - call.spent_s
+            kind = topic, partition, method, lane
+            async with Slot(self._nodes.call_windows, kind, timeout_s - held_s, held_s > 0) as slot:
+                return await self._call(clock, call, start_s, slot)
 
     async def write(
         self,
@@ -182,7 +197,7 @@ class LeaderCalls:
         if address is None or (call.doubt is not None and call.doubt.exists):
             return None
         start_s = client_time_s()
-        limit_s = attempt_limit_s(0, call.timeout_s, call.held_s)
+        limit_s = self._attempt_limit_s(call, address, call.timeout_s)
         try:
             return await self._attempt(call, address, limit_s)
         except QuorumlogError as error:
@@ -193,10 +208,11 @@ class LeaderCalls:
             call.failure = error
             return None
 
-    async def _call(self, clock: LoopClock, call: _Call[MessageT]) -> MessageT:
-        start_s = clock.time() - call.spent_s
+    async def _call(
+        self, clock: LoopClock, call: _Call[MessageT], start_s: float, slot: Slot
+    ) -> MessageT:
         deadline_s = start_s + call.timeout_s
-        backoff: Backoff | None = None
+        backoffs: dict[tuple[float, float], Backoff] = {}
         followed: str | None = None
         refused_by: str | None = None
         while True:
@@ -204,6 +220,7 @@ class LeaderCalls:
                 # A new topic of this name knows nothing of the earlier attempts.
                 call.topic_id = TopicId(call.doubt.topic_id)
             avoid = call.failed_address
+            began_s = clock.time()
             try:
                 address = await self._routes.leader(
                     call.topic, call.partition, avoid, call.topic_id
@@ -215,9 +232,9 @@ class LeaderCalls:
                     raise
                 call.failure = error
             else:
-                limit_s = attempt_limit_s(call.failures, deadline_s - clock.time(), call.held_s)
+                limit_s = self._attempt_limit_s(call, address, deadline_s - clock.time())
                 try:
-                    return await self._attempt(call, address, limit_s)
+                    return await self._attempt_in_turn(call, address, limit_s, deadline_s)
                 except QuorumlogError as error:
                     await self._note_attempt(call, address, error)
                     hint = error.leader if isinstance(error, NotLeader) else None
@@ -234,14 +251,40 @@ class LeaderCalls:
                         call.failure = error
                         is_refusal = type(error) is Unavailable and error.is_answer
                         refused_by = address if is_refusal else None
-            backoff = backoff or Backoff(*BACKOFF_S, self._rng)
-            delay_s = backoff.next_s()
-            if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(call.timeout_s):
+            slot.note_failure(call.failure)
+            # With less time than a refusal took, the next attempt would end in doubt.
+            needed_s = clock.time() - began_s if isinstance(call.failure, Overloaded) else 0.0
+            delays_s = OVERLOAD_BACKOFF_S if is_overload(call.failure) else BACKOFF_S
+            delay_s = backoffs.setdefault(delays_s, Backoff(*delays_s, self._rng)).next_s()
+            budget_s = self._nodes.retry_budget_s(call.timeout_s)
+            if clock.time() + delay_s + needed_s >= start_s + budget_s:
                 final = self._nodes.unserved(
                     call.topic, call.partition, call.failure, call.timeout_s
                 )
                 raise final from call.failure
             await asyncio.sleep(delay_s)
+
+    def _attempt_limit_s(self, call: _Call[Any], address: str, remaining_s: float) -> float:
+        """A slow leader gets all the time, because a retry would only add to its work. The watch
+        moves the call if another node leads, and keepalives end a dead connection.
+
+        A renewal cannot wait for those. And a proxy may pass a single call to a node that hangs.
+        """
+        if call.lane is RENEWALS or self._nodes.is_relayed(address):
+            return attempt_limit_s(call.failures, remaining_s, call.held_s)
+        return max(remaining_s, 0.001)
+
+    async def _attempt_in_turn(
+        self, call: _Call[MessageT], address: str, limit_s: float, deadline_s: float
+    ) -> MessageT:
+        nodes = self._nodes
+        async with nodes.at_leader(address, (call.topic, call.partition), call.held_s):
+            if call.lane is RENEWALS:
+                return await self._attempt(call, address, limit_s)
+            left_s = deadline_s - nodes.clock.time()
+            async with Slot(nodes.node_windows, address, left_s, call.held_s > 0):
+                limit_s = max(min(limit_s, deadline_s - nodes.clock.time()), 0.001)
+                return await self._attempt(call, address, limit_s)
 
     async def _attempt(self, call: _Call[MessageT], address: str, limit_s: float) -> MessageT:
         """Send the request once, with the id of the topic that it is meant for."""
@@ -254,12 +297,11 @@ class LeaderCalls:
         )
         if doubt is not None:
             doubt.topic_id = expected_id
-        async with self._nodes.at_leader(address, (call.topic, call.partition), call.held_s):
-            # Such a request names its attempt, so that a leader can rule out a late earlier one.
-            if doubt is not None and hasattr(request, "attempt"):
-                response = await self._epochs.attempt(request, call.partition, doubt, send)
-            else:
-                response = await send()
+        # Such a request names its attempt, so that a leader can rule out a late earlier one.
+        if doubt is not None and hasattr(request, "attempt"):
+            response = await self._epochs.attempt(request, call.partition, doubt, send)
+        else:
+            response = await send()
         self._routes.was_used(call.topic, expected_id)
         return response
 
@@ -269,7 +311,7 @@ class LeaderCalls:
             call.doubt.note(error)
         await self.note_failure(call.topic, call.partition, address, error, call.topic_id)
         call.failures += 1
-        call.failed_address = address
+        call.failed_address = None if is_overload(error) else address
         if call.repetition is not None:
             call.request, call.held_s = call.repetition, 0.0
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import Message
 
 from quorumlog.client.metrics import Recorder
+from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
@@ -104,6 +105,8 @@ class Nodes:
         self.affinity = Affinity("this client")
         """That of the client, and of its producers and consumers."""
         self.clock = LoopClock()
+        self.call_windows = CallWindows(FOR_PARTITION, self.clock.time)
+        self.node_windows = CallWindows(FOR_NODE, self.clock.time)
         self.watch: LeaderWatch | None = None
         """``Routes`` sets this once there is a second node to turn to."""
         self.advises_in_python = True
@@ -168,8 +171,11 @@ class Nodes:
 
     def seeds(self) -> list[str]:
         """Return the servers for a further client on this machine."""
-        needs_relay = any(getattr(each, "is_relayed", False) for each in self._connections.values())
+        needs_relay = any(map(self.is_relayed, self._connections))
         return list(self._servers) if needs_relay else self.candidates()
+
+    def is_relayed(self, address: str) -> bool:
+        return getattr(self._connections.get(address), "is_relayed", False)
 
     def is_silent(self, address: str) -> bool:
         return self.watch is not None and self.watch.is_silent(address)
@@ -286,7 +292,11 @@ class Nodes:
         await enter_loop()
         self.affinity.check_loop(asyncio.get_running_loop())
         with self.clock as clock:
-            return await self._call(clock, method, request, response_type, timeout_s, doubt, held_s)
+            start_s = clock.time()
+            async with Slot(self.call_windows, method, timeout_s) as slot:
+                return await self._call(
+                    slot, start_s, method, request, response_type, timeout_s, doubt, held_s
+                )
 
     async def write(
         self,
@@ -302,7 +312,8 @@ class Nodes:
 
     async def _call(
         self,
-        clock: LoopClock,
+        slot: Slot,
+        start_s: float,
         method: str,
         request: Message,
         response_type: type[MessageT],
@@ -310,7 +321,7 @@ class Nodes:
         doubt: Doubt | None,
         held_s: float,
     ) -> MessageT:
-        start_s = clock.time()
+        clock = self.clock
         deadline_s = start_s + timeout_s
         backoff = Backoff(*BACKOFF_S, self._rng)
         rounds = 0
@@ -340,6 +351,7 @@ class Nodes:
                     break
             if too_old is not None:
                 raise too_old
+            slot.note_failure(last_error)
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self.retry_budget_s(timeout_s):
                 raise self.exhausted(last_error, timeout_s) from last_error

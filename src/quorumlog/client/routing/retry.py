@@ -8,7 +8,6 @@ from quorumlog.errors import (
     OffsetOutOfRange,
     OutcomeUnknown,
     OutOfOrderSequence,
-    Overloaded,
     QuorumlogError,
     StorageError,
     Unavailable,
@@ -17,6 +16,8 @@ from quorumlog.errors import (
 BACKOFF_S: Final = (0.02, 0.1)
 """Short, because an election takes about half a second, and clients should continue soon after
 it."""
+OVERLOAD_BACKOFF_S: Final = (0.05, 1.0)
+"""Long, because even a refusal takes some of the node's time."""
 
 
 def can_retry(error: QuorumlogError) -> bool:
@@ -32,7 +33,7 @@ def can_retry(error: QuorumlogError) -> bool:
 
 def is_from_leader(error: QuorumlogError) -> bool:
     """Whether only a leader returns ``error``, so that asking another node would not help."""
-    return isinstance(error, Overloaded | OutOfOrderSequence | OffsetOutOfRange)
+    return error._signals_overload or isinstance(error, OutOfOrderSequence | OffsetOutOfRange)
 
 
 def gave_up(error: QuorumlogError, timeout_s: float) -> QuorumlogError:
