@@ -61,6 +61,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topi
 from quorumlog.quoting import command_line
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.readiness import TABLE, Backlog
+from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId
@@ -142,6 +143,7 @@ class NodeTables:
         self._tasks: asyncio.TaskGroup | None = None
         self._open: dict[RaftGroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}
+        self._queue_caches = Account(host.budgets.queue_cache_bytes)
         self._arrivals: dict[TableServer, Arrival] = {}
         self._shared: SharedGroups | None = None
         self._ask_shared: AskSharedTable | None = None
@@ -354,7 +356,9 @@ class NodeTables:
         elif name.startswith(QUEUE_TABLE):
             from quorumlog.groups.queue_server import QueueServer
 
-            queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
+            queue = QueueServer(
+                name, server.replica, server.first_token, self, self._clock, self._queue_caches
+            )
             self._queues[server] = queue
             duties.append(queue.run())
         if len(duties) > 1:

@@ -58,6 +58,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending
+from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
@@ -122,6 +123,7 @@ class _Open:
         return is_blocked or (bool(self.waiters) and state.has_work)
 
     def close(self) -> None:
+        self.state.close()
         for task in self.tasks:
             task.cancel()
         for waiter in self.waiters:
@@ -136,8 +138,15 @@ class QueueServer:
     """
 
     def __init__(
-        self, table: str, replica: TableReplica, first_token: int, topics: Topics, clock: Clock
+        self,
+        table: str,
+        replica: TableReplica,
+        first_token: int,
+        topics: Topics,
+        clock: Clock,
+        caches: Account,
     ) -> None:
+        self._caches = caches
         self._table = table
         self._replica = replica
         self._first_token = first_token
@@ -413,7 +422,9 @@ class QueueServer:
         queue = self._open.get(topic)
         if queue is None or queue.stamp != stamp:
             self._close(topic)
-            state = QueueState(topic, keys.decode(QueueSettings, settings) or QueueSettings())
+            state = QueueState(
+                topic, keys.decode(QueueSettings, settings) or QueueSettings(), self._caches
+            )
             queue = self._open[topic] = _Open(state, layout.number, stamp, reset)
             self._add_lanes(topic, queue, self._tasks)
         return queue

@@ -77,6 +77,7 @@ from quorumlog.protocol.pending_jobs import (
     states_in,
 )
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
+from quorumlog.runtime.budgets import Account
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 
@@ -168,7 +169,9 @@ class QueueState:
         max_unfinished: the limit of each lane. Its owner sets it, by :func:`unfinished_limit`.
     """
 
-    def __init__(self, topic: str, settings: QueueSettings) -> None:
+    def __init__(self, topic: str, settings: QueueSettings, caches: Account | None = None) -> None:
+        """``caches`` counts the cached contents of all queues of the node, until :meth:`close`."""
+        self._caches = caches or Account(_CACHE_BYTES)
         self.lanes: dict[Source, Lane] = {}
         self.held: dict[int, dict[Pending, None]] = {}
         """The held records, by the token of their consumer. The inner dict is an ordered set."""
@@ -320,7 +323,7 @@ class QueueState:
         lane.chunks.setdefault(record.offset // CHUNK, {})[record.offset] = record
         lane.count += 1
         if record.content is not None:
-            self._cached_bytes += record.size_bytes + _CONTENT_BYTES
+            self._count_cached(record.size_bytes + _CONTENT_BYTES)
 
     def _remove(self, lane: Lane, record: Pending) -> None:
         chunk = lane.chunks[record.offset // CHUNK]
@@ -329,7 +332,7 @@ class QueueState:
             del lane.chunks[record.offset // CHUNK]
         lane.count -= 1
         if record.content is not None:
-            self._cached_bytes -= record.size_bytes + _CONTENT_BYTES
+            self._count_cached(-(record.size_bytes + _CONTENT_BYTES))
 
     def _hold(self, record: Pending) -> None:
         """Note that ``record.holder`` has the record."""
@@ -381,7 +384,7 @@ class QueueState:
             record.due_ms = 0
             record.flags &= ~IS_SCHEDULED
             if (content := lane.contents.pop(record.offset, None)) is not None:
-                self._cached_bytes -= len(content.encoded) + _CONTENT_BYTES
+                self._count_cached(-(len(content.encoded) + _CONTENT_BYTES))
                 record.content = content
             self._add(lane, record)
             self._offer(lane, record)
@@ -455,11 +458,11 @@ class QueueState:
         chunks = (range(span.start // CHUNK, (span.stop - 1) // CHUNK + 1) for span in spans)
         for chunk in dict.fromkeys(chain.from_iterable(chunks)):
             for offset, record in lane.chunks.get(chunk, {}).items():
-                if record.content is None and self._cached_bytes < _CACHE_BYTES:
+                if record.content is None and self._cached_bytes < self._cache_limit_bytes():
                     record.content = read(offset)
                     steps -= 1
                     if record.content is not None:
-                        self._cached_bytes += record.size_bytes + _CONTENT_BYTES
+                        self._count_cached(record.size_bytes + _CONTENT_BYTES)
             for state in filter(self._is_worth_keeping, lane.delayed.states(chunk)):
                 offset = chunk * CHUNK + state[PLACE]
                 steps -= 1
@@ -475,17 +478,29 @@ class QueueState:
         Half of the cache is left for records that can be delivered.
         """
         is_soon = delayed[DUE_MS] < self._times[clock_of(delayed)] + _SOON_MS
-        return is_soon and self._cached_bytes < _CACHE_BYTES // 2
+        return is_soon and self._cached_bytes < self._cache_limit_bytes() // 2
 
     def _keep(self, lane: Lane, offset: int, content: Content) -> None:
         lane.contents[offset] = content
-        self._cached_bytes += len(content.encoded) + _CONTENT_BYTES
+        self._count_cached(len(content.encoded) + _CONTENT_BYTES)
 
     def trim(self, record: Pending) -> None:
         """Forget the content of a record if too many are in memory."""
-        if self._cached_bytes > _CACHE_BYTES and record.content is not None:
+        if self._cached_bytes > self._cache_limit_bytes() and record.content is not None:
             record.content = None
-            self._cached_bytes -= record.size_bytes + _CONTENT_BYTES
+            self._count_cached(-(record.size_bytes + _CONTENT_BYTES))
+
+    def close(self) -> None:
+        """Leave the budget of the node. A call that is still running may use the state."""
+        self._caches.used_bytes -= self._cached_bytes
+        self._caches = Account(0)
+
+    def _cache_limit_bytes(self) -> int:
+        return min(_CACHE_BYTES, self._cached_bytes + self._caches.free_bytes)
+
+    def _count_cached(self, added_bytes: int) -> None:
+        self._cached_bytes += added_bytes
+        self._caches.used_bytes += added_bytes
 
     # -- keys ----------------------------------------------------------------------------------
 
