@@ -207,6 +207,14 @@ groups:
           summary: "The clock of {{ $labels.instance }} differs from a peer's clock."
           description: "Synchronize the clocks of all nodes."
 
+      - alert: QuorumlogLowMemory
+        expr: process_resident_memory_bytes / quorumlog_memory_limit_bytes > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has nearly reached its limit of memory."
+          description: "Give its container or machine more memory, raise memory_bytes if it is set, and restart the node."
+
       - alert: QuorumlogOpenFiles
         expr: process_open_fds / process_max_fds > 0.9 and on (job, instance) quorumlog_node_info
         for: 5m

@@ -159,6 +159,12 @@ ROWS = {
     "Processes": [
         per_second("instance", "CPU", "percentunit", "process_cpu_seconds_total"),
         total("instance", "Memory", "bytes", "process_resident_memory_bytes"),
+        by(
+            "instance",
+            "Memory of the limit",
+            "percentunit",
+            "process_resident_memory_bytes / quorumlog_memory_limit_bytes",
+        ),
         by("instance", "Open files", "percentunit", "process_open_fds / process_max_fds"),
     ],
 }

@@ -555,6 +555,27 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'process_resident_memory_bytes{job="quorumlog",instance="a"}', values: 86x60}
+      - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 100x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLowMemory
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a has nearly reached its limit of memory."
+              description: "Give its container or machine more memory, raise memory_bytes if it is set, and restart the node."
+  - interval: 1m
+    input_series:
+      - {series: 'process_resident_memory_bytes{job="quorumlog",instance="a"}', values: 84x60}
+      - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 100x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLowMemory
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_group_lag_seconds{job="quorumlog",instance="a",group="g",topic="t"}', values: 900x60}
     alert_rule_test:
       - eval_time: 30m

@@ -85,6 +85,7 @@ _MAX_ELECTIONS: Final = 5
 _MAX_ERRORS_PER_S: Final = 0.1
 _MAX_CLOCK_OFFSET_S: Final = 5
 _MAX_SHARE_OF_FILES: Final = 0.9
+_MAX_SHARE_OF_MEMORY: Final = 0.85
 _MAX_SHARE_OF_SLOW_FLUSHES: Final = 0.01
 _MAX_LOOP_STALLS: Final = 30
 _MAX_LAG_S: Final = 10 * _MINUTE_S
@@ -242,6 +243,25 @@ def _open_files(node: NodeFacts) -> Iterator[Finding]:
             f"{node.name} has {used:,.0f} open files, and its limit is {limit:,.0f}",
             "Raise the limit, and restart the node.",
         )
+
+
+def _low_memory(node: NodeFacts) -> Iterator[Finding]:
+    used, limit = node.metrics.value(f.MEMORY), node.metrics.value(f.MEMORY_LIMIT)
+    if not (limit and used > _MAX_SHARE_OF_MEMORY * limit):
+        return
+    message = (
+        f"{node.name} uses {used / 2**20:,.0f} MiB of memory, and has {limit / 2**20:,.0f} MiB"
+    )
+    tables = node.metrics.series(f.TABLE_MEMORY)
+    if (table_bytes := sum(tables.values())) >= 2**20:
+        (largest,) = max(tables, key=tables.__getitem__)
+        message += f"; its tables take about {table_bytes / 2**20:,.0f} MiB"
+        message += "" if largest == OTHER else f", and {largest} is the largest"
+    yield Finding(
+        message,
+        "Give its container or machine more memory, raise memory_bytes if it is set, and restart "
+        "the node. No budget bounds its tables, partitions and connections.",
+    )
 
 
 def _near_limit(node: NodeFacts) -> Iterator[Finding]:
@@ -598,6 +618,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "RequestsFail": ("warning", _requests_fail),
     "ClocksDisagree": ("warning", _clocks_disagree),
     "OpenFiles": ("warning", _open_files),
+    "LowMemory": ("warning", _low_memory),
     "NearLimit": ("warning", _near_limit),
     "CertificateExpires": ("warning", _certificate_expires),
     "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),

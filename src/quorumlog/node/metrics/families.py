@@ -27,6 +27,14 @@ WORKER_UP = _gauge(
 )
 CPU = _counter("process_cpu_seconds_total", "CPU time of the process.")
 MEMORY = _gauge("process_resident_memory_bytes", "Resident memory of the process. Only on Linux.")
+MEMORY_TOTAL = _gauge(
+    "quorumlog_memory_total_bytes", "The total from which the process derives its memory budgets."
+)
+MEMORY_LIMIT = _gauge(
+    "quorumlog_memory_limit_bytes",
+    "The process's part of `memory_bytes`, of its container or of the machine, whichever is least. "
+    "Only for `quorumlog serve`.",
+)
 OPEN_FDS = _gauge("process_open_fds", "Open file descriptors.")
 MAX_FDS = _gauge("process_max_fds", "Limit of open file descriptors.")
 START_TIME = _gauge("process_start_time_seconds", "Start of the node, since the Unix epoch.")

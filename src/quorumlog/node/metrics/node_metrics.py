@@ -181,6 +181,9 @@ class NodeMetrics:
         samples.set(f.READY, self._is_ready())
         samples.set(f.CPU, time.process_time())
         samples.set(f.MAX_FDS, descriptor_limit())
+        samples.set(f.MEMORY_TOTAL, self._host.budgets.total_bytes)
+        if self._host.budgets.limit_bytes:
+            samples.set(f.MEMORY_LIMIT, self._host.budgets.limit_bytes)
         samples.set(f.START_TIME, self._started_s)
 
     def _add_loop(self, samples: Samples) -> None:
