@@ -111,7 +111,7 @@ class Gateway:
         arguments = _parse_head(route, request, in_path)
         body = await _read_body(route, request)
         # Only now: the server limits callers that are slow to send.
-        await self._turns.begin(request.exchange, stack)
+        await self._turns.begin(request, stack)
         if route.members:
             await defer_if_long(Work.REQUEST)
             arguments |= parse_body(route.members, body)

@@ -5,12 +5,14 @@ from contextlib import ExitStack
 from typing import Final
 
 from quorumlog.errors import Overloaded
-from quorumlog.net.http_server.messages import Exchange
+from quorumlog.net.http_server.messages import Exchange, Request
 from quorumlog.runtime.admission import AdmissionControl, Ticket
 
 ROOM_WAIT_S: Final = 0.5
 """A request beyond the limit has a connection that a probe may need, so it does not wait long. An
 immediate refusal would let callers that retry at once take the node's time."""
+_ITEMS: Final = 8
+"""With these, a request weighs as much as two calls: the node is its server, and a client."""
 
 
 class Turns:
@@ -21,7 +23,7 @@ class Turns:
         self._limit = connections * 7 // 8
         self._room = asyncio.Semaphore(self._limit)
 
-    async def begin(self, exchange: Exchange, stack: ExitStack) -> None:
+    async def begin(self, request: Request, stack: ExitStack) -> None:
         """Wait until a request may begin. It ends with ``stack``. Raises Overloaded."""
         is_full = self._room.locked()
         try:
@@ -33,13 +35,13 @@ class Turns:
                 "another node"
             ) from None
         stack.callback(self._room.release)
-        if is_full:
-            _check_caller(exchange)
+        if is_full or request.has_queued:
+            _check_caller(request.exchange)
         # The server counts the body, and the calls that the handler makes take places themselves.
-        ticket = Ticket(0, needs_place=False)
+        ticket = Ticket(0, _ITEMS, needs_place=False)
         if not self._admission.try_begin(ticket):
             await self._admission.wait(ticket)
-            _check_caller(exchange)
+            _check_caller(request.exchange)
 
 
 def _check_caller(exchange: Exchange) -> None:

@@ -19,6 +19,7 @@ from structlog.testing import capture_logs
 
 from quorumlog.broker.response_memory import ResponseMemory
 from quorumlog.net.http_server import server as server_module
+from quorumlog.net.http_server.bursts import MAX_MESSAGES
 from quorumlog.net.http_server.messages import HttpLimits, Response, text_response
 from quorumlog.net.http_server.server import HttpServer
 from quorumlog.node.ports.http_memory import HttpMemory
@@ -348,6 +349,33 @@ async def test_a_caller_is_not_evicted_while_its_request_waits_for_the_node(port
     await port.call(GET)
     port.release.set()
     assert await response(reader) == (200, b"POST /held\n")
+
+
+async def test_a_full_server_closes_its_idle_connections_together_but_no_slow_one(port):
+    port.start(connections=4, evict_after_s=600, transfer_s=600, idle_s=600)
+    idle = [(await port.call(GET))[0] for _ in range(3)]
+    for reader in idle:
+        await response(reader)
+    slow, writer = await port.call(POST + b"Expect: 100-continue\r\nContent-Length: 1\r\n\r\n")
+    await slow.readuntil(b"\r\n\r\n")
+    await until(lambda: all(each.waiting_since_s for each in port.server._connections))
+    for each in port.server._connections:
+        each.waiting_since_s -= 600
+    assert await response((await port.call(GET))[0]) == (200, b"GET /a\n")
+    await until(lambda: all(reader.at_eof() for reader in idle))
+    writer.write(b"x")
+    assert await response(slow) == (200, b"POST /a\n")
+
+
+async def test_responses_that_are_ready_together_do_not_take_one_iteration(port):
+    port.start()
+    readers = [(await port.call(GET.replace(b"/a", b"/held")))[0] for _ in range(50)]
+    await until(lambda: port.held == len(readers))
+    port.release.set()
+    while not port.server.responses:
+        await asyncio.sleep(0)
+    assert port.server.responses.total() <= MAX_MESSAGES
+    assert {await response(each) for each in readers} == {(200, b"GET /held\n")}
 
 
 async def test_the_server_continues_after_it_had_no_free_descriptor(port, monkeypatch):

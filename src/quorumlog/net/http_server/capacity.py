@@ -15,26 +15,34 @@ class Holder(Protocol):
     """A connection, as far as eviction needs to know it.
 
     ``waiting_since_s`` is when it began to wait for its caller, or None if it does not wait.
+    ``is_idle`` says that it is between two requests.
     """
 
     waiting_since_s: float | None
+    is_idle: bool
 
     def evict(self) -> None: ...
 
 
-def evict_slowest(holders: Iterable[Holder], after_s: float) -> float | None:
+def evict_slowest(holders: Iterable[Holder], after_s: float, count: int) -> float | None:
     """Evict the holder that has waited longest for its caller, if that is at least ``after_s``.
-    Otherwise return the time until then, or None if no holder waits."""
+    Otherwise return the time until then, or None if no holder waits.
+
+    The idle ones among the ``count`` slowest go too, if they have waited as long. With room for
+    only one new caller at a time, their writes would share no flush."""
     waiting = {
         holder: since_s for holder in holders if (since_s := holder.waiting_since_s) is not None
     }
     if not waiting:
         return None
-    oldest = min(waiting, key=waiting.__getitem__)
-    remaining_s = waiting[oldest] + after_s - asyncio.get_running_loop().time()
-    if remaining_s > 0:
-        return remaining_s
+    oldest, *others = sorted(waiting, key=waiting.__getitem__)[:count]
+    due_s = asyncio.get_running_loop().time() - after_s
+    if waiting[oldest] > due_s:
+        return waiting[oldest] - due_s
     oldest.evict()
+    for holder in others:
+        if holder.is_idle and waiting[holder] <= due_s:
+            holder.evict()
     return None
 
 

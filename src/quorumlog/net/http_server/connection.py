@@ -21,6 +21,7 @@ from urllib.parse import quote_from_bytes
 
 import h11
 
+from quorumlog.net.http_server.bursts import Bursts
 from quorumlog.net.http_server.capacity import NewMemory
 from quorumlog.net.http_server.heads import parse_head
 from quorumlog.net.http_server.messages import (
@@ -56,6 +57,7 @@ class Services(NamedTuple):
     on_response: Callable[[HTTPStatus], None]
     is_crowded: Callable[[], bool]
     """Whether callers wait for a connection."""
+    bursts: Bursts
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
@@ -81,6 +83,7 @@ class Connection:
     Attributes:
         waiting_since_s: since when it waits for its caller to send or to receive, by the clock of
             the event loop. None: it waits for the node.
+        is_idle: it has sent a response, and nothing of the next request has arrived.
     """
 
     def __init__(
@@ -91,9 +94,9 @@ class Connection:
         self._socket = accepted
         self._local_host = accepted.getsockname()[0]
         self._remote_host, self._remote_port = remote
-        self._handler, self._limits, self._new_memory, self._on_response, self._is_crowded = (
-            services
-        )
+        self.is_idle = False
+        self._services = services
+        self._limits = services.limits
         self._yields_at_s = self._loop.time() + self._limits.yield_after_s
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
@@ -115,7 +118,7 @@ class Connection:
     async def run(self, context: ssl.SSLContext | None) -> None:
         """Serve until the connection ends or exceeds a limit. Closes the socket in any case."""
         CLIENT.set(f"http:{self._remote_host}:{self._remote_port}")
-        self._memory = self._new_memory(self.evict)
+        self._memory = self._services.new_memory(self.evict)
         protocol = _Protocol(self._reader, self._caller_ended)
         try:
             transport, _ = await self._loop.connect_accepted_socket(
@@ -227,16 +230,17 @@ class Connection:
             except Refusal as refusal:
                 response = text_response(refusal.status, str(refusal))
                 response = response._replace(headers=refusal.headers)
-            self.waiting_since_s = self._loop.time()
+            self._memory.keep(len(response.body))
+            await self._spread()
             # Busy connections are never evicted, and would keep all other callers out.
-            if self._is_crowded() and self._loop.time() >= self._yields_at_s:
+            if self._services.is_crowded() and self._loop.time() >= self._yields_at_s:
                 self._is_stopping = True
             await self._send(response)
             if self._is_stopping or self._parser.their_state not in (h11.DONE, h11.MUST_CLOSE):
                 return await self._linger()
             if self._parser.our_state is not h11.DONE:
                 return
-            self._owes_response = False
+            self._owes_response, self.is_idle = False, True
             self._unparsed = self._parser.trailing_data[0]
             self._begin_request()
             del request, response  # they may be large, and the connection idle for long
@@ -245,7 +249,7 @@ class Connection:
         self.waiting_since_s = None
         try:
             async with asyncio.timeout(None) as self._handling:
-                return await self._handler(request)
+                return await self._services.handler(request)
         finally:
             self._handling = None
 
@@ -255,6 +259,10 @@ class Connection:
         if not self._unparsed:
             async with asyncio.timeout(self._limits.idle_s):
                 self._unparsed = await self._reader.read(self._limits.head_bytes)
+            if not self._unparsed:
+                return None
+        self.is_idle = False
+        has_queued = await self._spread()
         async with self._receiving():
             head = await self._next_head()
         if not isinstance(head, h11.Request):
@@ -276,6 +284,7 @@ class Connection:
             remote_host=self._remote_host,
             exchange=self,
             remote_port=self._remote_port,
+            has_queued=has_queued,
         )
 
     async def _next_head(self) -> object:
@@ -311,6 +320,13 @@ class Connection:
                     raise Refusal(HTTPStatus.REQUEST_URI_TOO_LONG, f"the target {limit}")
                 raise Refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"the headers {limit}")
             self._unparsed = await self._reader.read(room_bytes)
+
+    async def _spread(self) -> bool:
+        """As :meth:`Bursts.spread`. The wait for the caller begins after it."""
+        self.waiting_since_s = None
+        has_queued = await self._services.bursts.spread()
+        self.waiting_since_s = self._loop.time()
+        return has_queued
 
     async def _defer(self, work: Work) -> None:
         """As ``defer_if_long``. The node's own delay is no reason for an eviction."""
@@ -360,13 +376,12 @@ class Connection:
             if self._is_stopping or self._parser.their_state is not h11.DONE:
                 more.append(("Connection", "close"))
             events.append(self._head(response, *more))
-        self._memory.keep(len(response.body))
         await self._write(events, b"" if self._method == b"HEAD" else response.body, is_last=True)
         self._memory.keep(0)
 
     def _head(self, response: Response, *more: tuple[str, str]) -> h11.Response:
         status = response.status
-        self._on_response(status)
+        self._services.on_response(status)
         headers = {"Date": formatdate(usegmt=True), "Content-Type": response.content_type}
         headers.update((*_HEADERS.items(), *response.headers, *more))
         if status is HTTPStatus.NOT_MODIFIED:  # they would describe the caller's copy

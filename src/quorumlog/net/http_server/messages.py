@@ -74,6 +74,7 @@ class Request(NamedTuple):
         certificate: the one that the caller has shown and the server trusts, as from
             ``SSLSocket.getpeercert``.
         local_host: the IP address at which the request has arrived.
+        has_queued: it has waited for other requests before it was parsed.
     """
 
     method: str
@@ -85,6 +86,7 @@ class Request(NamedTuple):
     remote_host: str
     exchange: Exchange
     remote_port: int = 0
+    has_queued: bool = False
 
 
 Handler = Callable[[Request], Awaitable[Response]]

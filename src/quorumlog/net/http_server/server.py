@@ -8,6 +8,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
+from quorumlog.net.http_server.bursts import Bursts
 from quorumlog.net.http_server.capacity import NewMemory, evict_slowest
 from quorumlog.net.http_server.connection import Connection, Services
 from quorumlog.net.http_server.messages import (
@@ -25,7 +26,7 @@ from quorumlog.runtime.tasks import Tasks, Wakeup
 STOP_S: Final = 2.0
 """When the server closes, the requests in progress have this time for their responses."""
 
-_ACCEPTS: Final = 16
+_ACCEPTS: Final = 32
 """At a time. With one, a busy event loop would accept callers more slowly than it serves them."""
 _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
@@ -58,7 +59,7 @@ class HttpServer:
         self.responses: Counter[int] = Counter()
         self._is_crowded = False
         self._services = Services(
-            self._respond, limits, new_memory, self._responded, lambda: self._is_crowded
+            self._respond, limits, new_memory, self._responded, lambda: self._is_crowded, Bursts()
         )
         self._listening = listening
         self._handler = handler
@@ -118,8 +119,8 @@ class HttpServer:
             self._loop.remove_reader(descriptor)
 
     async def _make_room(self) -> None:
-        """Evict a connection if one has waited long enough. Then wait for a change."""
-        remaining_s = evict_slowest(self._connections, self._limits.evict_after_s)
+        """Evict connections that have waited long enough. Then wait for a change."""
+        remaining_s = evict_slowest(self._connections, self._limits.evict_after_s, _ACCEPTS)
         with suppress(TimeoutError):
             # A handler may begin to wait for its caller at any time.
             async with asyncio.timeout(remaining_s or self._limits.evict_after_s):
