@@ -12,6 +12,8 @@ x-settings: &settings
   QUORUMLOG_JOIN: node-1:7946,node-2:7946,node-3:7946
   # Only three empty volumes form a cluster. A node that has lost its own joins the other two.
   QUORUMLOG_BOOTSTRAP_EXPECT: "3"
+  # Each node sizes its buffers by this. Without it, a node follows its mem_limit.
+  QUORUMLOG_MEMORY_BYTES: "1073741824"
   # For `docker compose exec node-1 quorumlog ...`.
   QUORUMLOG_SERVER: node-1:7400,node-2:7400,node-3:7400
 

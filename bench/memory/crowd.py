@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 
 from quorumlog import AsyncClient, QuorumlogError
 from quorumlog.net.addresses import parse_address
+from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY, Offer, connect
 from quorumlog.net.tcp_streams.switching import SWITCH
 from quorumlog.protocol._pb import plain_pb2
@@ -61,7 +62,7 @@ class Target:
 
 
 @asynccontextmanager
-async def _call(target: Target, method: str, *metadata: tuple[str, str]) -> AsyncIterator[Any]:
+async def open_call(target: Target, method: str, *metadata: tuple[str, str]) -> AsyncIterator[Any]:
     async with grpc.aio.insecure_channel(target.grpc, _OPTIONS) as channel:  # noqa: TID251 (its window)
         # gRPC cancels calls if too many wait to be accepted, so each reader waits for a response.
         await channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
@@ -69,7 +70,7 @@ async def _call(target: Target, method: str, *metadata: tuple[str, str]) -> Asyn
 
 
 async def _stream(target: Target, method: str, request: Message) -> Sizes:
-    async with _call(target, method) as call:
+    async with open_call(target, method) as call:
         await call.write(request.SerializeToString())
         await call.done_writing()
         yield 0
@@ -99,23 +100,28 @@ def _consume(target: Target, number: int) -> Sizes:
     return _stream(target, "Log/Consume", request)
 
 
-async def _stream_port(target: Target, number: int) -> Sizes:
-    async with _call(target, "Log/Tail", (METADATA_KEY, "1")) as call:
+@asynccontextmanager
+async def on_stream_port(target: Target, method: str) -> AsyncIterator[TcpConnection]:
+    async with open_call(target, method, (METADATA_KEY, "1")) as call:
         offer = Offer.decode((await call.initial_metadata()).get(METADATA_KEY, ""))
         if offer is None:
             raise ConnectionError("the node offers no stream port")
         host, _ = parse_address("listen", target.grpc)
         with closing(await connect(host, offer.port, offer, None)) as connection:
             await call.write(SWITCH)
-            for partition in range(PARTITIONS):
-                consume = pb.ConsumeRequest(
-                    topic=IMPORTED, partition=partition, start={"offset": 0}, follow=True
-                )
-                request = pb.TailRequest(id=partition, consume=consume)
-                await connection.send(request.SerializeToString())
-            yield 0
-            while (response := await connection.receive()) is not None:
-                yield len(response)
+            yield connection
+
+
+async def _stream_port(target: Target, number: int) -> Sizes:
+    async with on_stream_port(target, "Log/Tail") as connection:
+        for partition in range(PARTITIONS):
+            consume = pb.ConsumeRequest(
+                topic=IMPORTED, partition=partition, start={"offset": 0}, follow=True
+            )
+            await connection.send(pb.TailRequest(id=partition, consume=consume).SerializeToString())
+        yield 0
+        while (response := await connection.receive()) is not None:
+            yield len(response)
 
 
 def _read(target: Target, number: int) -> Sizes:
@@ -151,7 +157,7 @@ async def _member(target: Target, number: int, *, is_idle: bool = False) -> Size
                 await asyncio.sleep(_HEARTBEAT_S)
                 await call.write(heartbeat.SerializeToString())
 
-    async with _call(target, "GroupService/JoinGroup") as call:
+    async with open_call(target, "GroupService/JoinGroup") as call:
         await call.write(join.SerializeToString())
         await call.read()  # confirms the membership
         beating = asyncio.create_task(beat())

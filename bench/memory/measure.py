@@ -15,6 +15,7 @@ from typing import Final
 from bench.figures import Figure, Scale, three_digits
 from bench.memory import work
 from bench.memory.crowd import IDLE_MEMBER, KINDS, Reader, Target
+from bench.memory.flood import flood
 from bench.mixed import page_cache
 from bench.partitions import process_usage
 from bench.report import Report, render, say
@@ -24,6 +25,7 @@ from quorumlog.runtime.system import raise_descriptor_limit
 
 TOTAL_BYTES: Final = 512 * 2**20
 READERS: Final = 1000
+PRODUCERS: Final = 200
 IDLE_MEMBERS: Final = 600
 DURATION_S: Final = 40.0
 RECORDS: Final = 8000
@@ -139,6 +141,10 @@ def measure_memory(directory: Path, scale: Scale) -> Report:
         cores = asyncio.run(idle_cores(node, target, members, duration_s / 5))
     with filled_node(directory / "crowded", records) as (node, target):
         crowded = asyncio.run(beside_crowd(node, target, readers, duration_s))
+    producers = scale.count(PRODUCERS)
+    with filled_node(directory / "flooded", work.BATCH_RECORDS) as (node, target):
+        flood_bytes_s = asyncio.run(flood(target, producers, duration_s / 5))
+        flooded = f"{peak_bytes(node) >> 20} MiB, at {three_digits(flood_bytes_s / 2**20)} MiB/s"
     total = f"1 node, `memory_bytes` {TOTAL_BYTES >> 20} MiB"
     beside = f"{total}, {readers:,} slow or stalled readers"
     figures = [
@@ -153,6 +159,7 @@ def measure_memory(directory: Path, scale: Scale) -> Report:
             Figure(job, beside, progress_text(progress), progress_text(calm.jobs[job]))
             for job, progress in crowded.jobs.items()
         ),
+        Figure("Peak resident memory", f"{total}, {producers} producers of 1 MB batches", flooded),
         Figure("CPU time", f"{total}, {members} idle members", f"{100 * cores:.0f} % of a core"),
     ]
     return render(figures, Scale(1, scale.factor))

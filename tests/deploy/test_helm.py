@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import signal
 import subprocess
 import tomllib
@@ -47,6 +48,22 @@ assert producer.flush(20) == 0
 def test_helm_accepts_the_chart(values) -> None:
     lint = [program("helm"), "lint", "--strict", CHART, "--values", "-"]
     output(run(*lint, stdin=json.dumps(values)))
+
+
+@pytest.mark.parametrize(
+    ("values", "totals"),
+    [
+        ({}, [1 << 30]),
+        ({"resources": {"requests": {"memory": "1.5Gi"}}}, [3 << 29]),
+        ({"resources": {"requests": {"memory": "100Mi"}}}, [256 << 20]),
+        ({"resources": {"limits": {"memory": "2Gi"}}}, []),
+        ({"resources": {"requests": None}}, []),
+        ({"settings": {"memory_bytes": 1 << 31}}, []),
+    ],
+)
+def test_the_request_is_the_memory_of_a_node_without_a_limit_or_a_setting(values, totals) -> None:
+    script = Release(values).container["command"][-1]
+    assert re.findall(r"MEMORY_BYTES:-(.*)}", script) == [*map(str, totals)]
 
 
 def test_the_chart_has_the_version_of_the_package() -> None:

@@ -29,6 +29,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
 from quorumlog.node.joining.claims import CLAIM_NAME, Claim, check_not_claimed, save_claim
+from quorumlog.node.memory_total import cgroup_directories
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import NodeId, RecordData
 from sim.disk import SimDisk
@@ -194,7 +195,21 @@ def _check_last_run(data: bytes) -> None:
     expect(LastRun.decode(run.encode()) == run, "an encoded run decodes to the same run")
 
 
+def _check_cgroups(data: bytes) -> None:
+    groups, _, mounts = data.decode(errors="surrogateescape").partition("\n\n")
+    for directory in cgroup_directories(groups, mounts):
+        expect(".." not in directory.parts or ".." in mounts or "\\" in mounts, "below its mount")
+
+
+def _cgroups() -> list[bytes]:
+    return [
+        b"0::/a/b\n\n30 20 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw\n",
+        b"4:memory:/a/b\n\n31 20 0:27 /a /c\\040g rw - cgroup cgroup rw,memory\n",
+    ]
+
+
 NODE_TARGETS: Final = (
+    Target("cgroups", _check_cgroups, (), _cgroups),
     Target("last-run", _check_last_run, (ProtocolError,), _last_runs),
     Target("identity", _check_identity, (Corrupt, UnusableDirectory), _identities),
     Target("claim", _check_claim, (), _claims),

@@ -26,6 +26,7 @@ from quorumlog.ports import Member, MemberState
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
+from quorumlog.runtime.budgets import DEFAULT_BUDGETS
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.types import METADATA_GROUP
 from sim.key_stores import SimKeyStores
@@ -52,6 +53,7 @@ class Brokers:
     replication = ReplicationConfig(reserve_bytes=0)
     balance = BalanceConfig(settle_s=3600.0)
     log, retention = LogConfig(), RetentionConfig()
+    budgets = DEFAULT_BUDGETS
 
     def __init__(self, names="abc", level=NEWEST):
         self.names, self._level = names, level
@@ -264,6 +266,7 @@ class _Node(PeerCalls):
             retention=cluster.retention,
             balance=cluster.balance,
             tiering=cluster.tiering(name),
+            budgets=cluster.budgets,
         )
         executors = Executors(
             disk=self, hard_state=self, key_index=self, compaction=self, reads=self

@@ -80,7 +80,8 @@ guardUpdates: true
 antiAffinity: required
 clusterDomain: cluster.local
 # A node uses about one core, or N with `settings: {workers: N}`. A CPU limit pauses it, which
-# causes elections.
+# causes elections. The node sizes its buffers by its memory limit, or else by a request in Mi or Gi.
+# Give each worker 1Gi, and more for large tables.
 resources:
   requests: {cpu: "1", memory: 1Gi}
 nodeSelector: {}

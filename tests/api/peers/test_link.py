@@ -7,6 +7,7 @@ import pytest
 
 from quorumlog.api.peers.frames import join_frame, split_frame
 from quorumlog.api.peers.link import MAX_FRAME_BYTES, PeerLink
+from quorumlog.runtime.budgets import Account
 from quorumlog.types import NodeId, RaftGroupId
 from support.virtual_time import simulated
 
@@ -206,3 +207,19 @@ async def test_a_response_does_not_pass_a_queued_message(is_full: bool) -> None:
     assert [payload for frame in stream.frames() for payload in frame] == [b"a", b"b", b"c"]
     run.cancel()
     await asyncio.wait([run])
+
+
+async def test_stalled_peers_share_one_budget_and_leave_room_for_the_next() -> None:
+    queues, message = Account(64 << 20), bytes(100_000)
+    links = [PeerLink(PEER, queues=queues) for _ in range(4)]
+    runs = [Stream().run(link, []) for link in links]
+    await settle()
+    for link in links:
+        for _ in range(600):
+            link.send(RaftGroupId(1), message)
+    assert [round(link._queued_bytes / 2**20) for link in links] == [32, 16, 8, 4]
+    for link in links:
+        link.disconnect()
+        await settle()
+    await asyncio.gather(*runs)
+    assert queues.used_bytes == 0

@@ -11,6 +11,7 @@ from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, WAS_LOST, Content, Pending
+from quorumlog.runtime.budgets import Account
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 from support.thorough import times
@@ -146,3 +147,24 @@ class Queue(RuleBasedStateMachine):
 
 TestQueue = Queue.TestCase
 TestQueue.settings = settings(max_examples=times(20, 1500), stateful_step_count=40)
+
+
+def test_the_queues_of_a_node_share_one_budget_for_contents():
+    caches, source = Account(50_000), SOURCES[0]
+
+    def delivered():
+        state = QueueState("t", QueueSettings(), caches)
+        list(state.add_lane(TableState(), source))
+        kept = 0
+        for offset in range(3):
+            content = Content(bytes(10_000), 0)
+            record = Pending(source, offset, 0, 0, 10_000, 0, 0, 0, 0, content)
+            state.lanes[source].fresh.append(record)
+            state.trim(*state.deliver(1, 1, 1, 0))
+            kept += record.content is not None
+        return state, kept
+
+    first, kept = delivered()
+    assert (kept, delivered()[1]) == (3, 1)
+    first.close()
+    assert delivered()[1] == 3

@@ -112,3 +112,14 @@ labels:
 port: http
 scheme: {{ if and .Values.tls.secretName (eq .Values.tls.mode "require") }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}
+
+{{/* The total of a node that has neither a limit nor the setting. It cannot see its request. */}}
+{{- define "quorumlog.requestedMemory" -}}
+{{- $resources := .Values.resources | default dict }}
+{{- $request := get ($resources.requests | default dict) "memory" | toString }}
+{{- $limit := get ($resources.limits | default dict) "memory" }}
+{{- if and (not $limit) (not .Values.settings.memory_bytes) (regexMatch "^[0-9.]+[MG]i$" $request) }}
+{{- $unit := ternary 1073741824 1048576 (hasSuffix "Gi" $request) }}
+{{- mulf (regexFind "[0-9.]+" $request) $unit | int64 | max 268435456 }}
+{{- end }}
+{{- end }}

@@ -113,6 +113,9 @@ spec:
               # A variable takes precedence over the file, so it has to repeat the setting.
               [ -n "$QUORUMLOG_HTTP_HOSTS" ] || QUORUMLOG_HTTP_HOSTS={{ join "," .Values.settings.http_hosts | squote }}
               export QUORUMLOG_HTTP_HOSTS="{{ include "quorumlog.httpHosts" . }},$QUORUMLOG_HTTP_HOSTS"
+              {{- with include "quorumlog.requestedMemory" . }}
+              export QUORUMLOG_MEMORY_BYTES="${QUORUMLOG_MEMORY_BYTES:-{{ . }}}"
+              {{- end }}
               exec quorumlog serve --bootstrap-expect "$expect"
           env:
             - {name: QUORUMLOG_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
