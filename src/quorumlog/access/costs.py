@@ -17,8 +17,8 @@ from quorumlog.protocol.table_limits import keeps_leases
 from quorumlog.types import DEFAULT_TOPIC, MAX_GROUPED_READS
 
 HOLD_S: Final = 1.5
-"""A call waits at most this time for its turn, and is refused otherwise. Clients and forwarding
-nodes give up an attempt after 2.5 s, but repeat an attempt that was refused."""
+"""A call waits at most this time for its turn, and is refused otherwise. Clients before release
+0.7 give up an attempt after 2.5 s, but repeat an attempt that was refused."""
 PLAIN_HOLD_S: Final = 30.0
 """The longest wait in the services whose clients do not repeat requests."""
 

@@ -171,7 +171,7 @@ class TableCalls:
         return [(topic_id, found.get(key)) for key in keys]
 
     async def _write_all(
-        self, target: tuple[str, TopicId, bool], commands: Sequence[pb.Command], doubt: Doubt
+        self, target: tuple[str, TopicId, Hashable], commands: Sequence[pb.Command], doubt: Doubt
     ) -> Sequence[tuple[TopicId, pb.Result]]:
         request = pb.WriteRequest(commands=commands)
         try:
@@ -185,12 +185,12 @@ class TableCalls:
 
 
 def _lane_of(command: pb.Command) -> Hashable:
-    """The commands of a call are all of one kind. One that waits for another topic must not fill
-    the window of those that do not."""
-    if command.renew or command.revoke:
+    """Only commands of one lane share a call and a window. A node holds up no call that only keeps
+    or ends leases, and a transaction may wait long for another topic."""
+    if command.renew:
         return RENEWALS
     parts = command.transaction.parts
-    return parts[0].topic if parts else bool(command.await_parts)
+    return parts[0].topic if parts else (bool(command.revoke), bool(command.await_parts))
 
 
 class ClusterTable:
@@ -273,8 +273,7 @@ class ClusterTable:
             check_command(command)
         # A command that waits for other partitions would hold up its group.
         is_alone = command.await_parts or command.transaction.parts
-        # A quota holds up other writes, but not a call that only keeps or ends leases.
-        target = self.name, self._topic_id, bool(command.renew or command.revoke)
+        target = self.name, self._topic_id, _lane_of(command)
         with doubt:  # in doubt, a deleted table is not created again
             return await self._calls.writes.send(
                 target, command, doubt, None if is_alone else size_bytes

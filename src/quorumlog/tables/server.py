@@ -349,7 +349,7 @@ class TableServer:
             OutcomeUnknown: some of them may take effect. After other errors, none does.
         """
         limits.check_count(len(requested), "commands in one call")
-        if len(requested) > _BULK_COMMANDS and not limits.keeps_leases(requested):
+        if len(requested) > _BULK_COMMANDS:
             await defer(Work.BULK_WRITE)
         replica = self.replica
         await self._lead()

@@ -56,7 +56,7 @@ class KeptStreams:
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
         """As :meth:`Connection.unary`, for one of ``STREAMS``."""
-        is_renewal = method == _WRITE and _keeps_lease(request)
+        is_renewal = method == _WRITE and _renews(request)
         kept = self._idle[_RENEWALS if is_renewal else method]
         idle = kept or self._idle[method]
         if idle and idle[-1].has_ended:
@@ -106,6 +106,6 @@ class KeptStreams:
                 idle.pop().cancel()
 
 
-def _keeps_lease(write: Any) -> bool:
-    """Such commands share a call only with each other."""
-    return any(command.renew or command.revoke for command in write.commands[:1])
+def _renews(write: Any) -> bool:
+    """Renewals share a call only with each other."""
+    return any(command.renew for command in write.commands[:1])

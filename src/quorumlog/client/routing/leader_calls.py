@@ -60,7 +60,7 @@ PARALLEL_CALLS: Final = 32
 """How many calls are made at once. More would only delay the renewals of leases at the node."""
 
 RENEWALS: Final = object()
-"""The lane of the calls that keep leases. They wait behind no others, here or at the node."""
+"""The lane of the calls that renew leases. They wait behind no others, here or at the node."""
 
 
 @dataclass(slots=True, eq=False)

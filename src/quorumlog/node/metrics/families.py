@@ -85,6 +85,12 @@ OPEN_STREAMS = _gauge(
     "near the end.",
     "method",
 )
+WAITING_CALLS = _gauge(
+    "quorumlog_waiting_calls", "Calls at all ports that wait because the node is overloaded."
+)
+REFUSED_CALLS = _counter(
+    "quorumlog_overload_refusals_total", "Calls that found the queue full, or waited too long."
+)
 HTTP_RESPONSES = _counter("quorumlog_http_responses_total", "Responses of the HTTP port.", "code")
 HTTP_CONNECTIONS = _gauge("quorumlog_http_connections", "Open connections of the HTTP port.")
 RESPONSE_MEMORY = _gauge(

@@ -89,6 +89,7 @@ class NodeMetrics:
         self.http: HttpServer | None = None
         self.tenants: Tenants | None = None
         self._storage = core.broker.storage
+        self._admission = core.broker.admission
         self._response_memory = core.broker.response_memory
         self._max_names = config.metrics_max_names
         self._started_s = time.time()
@@ -203,6 +204,8 @@ class NodeMetrics:
         requests.collect(samples, f.REQUEST_DURATION, f.REQUEST_ERRORS)
         for method, count in requests.open_streams.items():
             samples.set(f.OPEN_STREAMS, count.value, method.removeprefix("/"))
+        samples.set(f.WAITING_CALLS, self._admission.waiting)
+        samples.set(f.REFUSED_CALLS, self._admission.refused)
         samples.set(f.RESPONSE_MEMORY, self._response_memory.used_bytes)
         samples.set(f.RESPONSE_MEMORY_WAITS, self._response_memory.waiting)
         samples.set(f.STALLED_CONNECTIONS, self._response_memory.closed_connections)
