@@ -13,6 +13,7 @@ from bench.directory import measure_directory
 from bench.embedded_log import measure_embedded_log
 from bench.eventstore import measure_eventstore
 from bench.figures import Figure, Scale
+from bench.grown.measure import measure_grown
 from bench.handlers import measure_handlers
 from bench.loads.measure import measure_loads
 from bench.memory.measure import measure_memory
@@ -67,6 +68,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     "memory": measure_memory,
     "capacity": measure_capacity,
     "stalls": measure_stalls,
+    "grown": measure_grown,
     "scale": measure_large_cluster,
     "eventstore": measure_eventstore,
     "first_loads": measure_first_loads,
