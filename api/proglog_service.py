@@ -128,15 +128,15 @@ class ProglogService:
         memory, limits = self._broker.response_memory, self._limits
         unsent: deque[proglog_pb2.ConsumeResponse] = deque()
         while True:
-            with CallHold(memory) as hold:
+            with CallHold(memory, kind="plain") as hold:
                 read = partial(self._fetch_from, topic_id, hold, offset)
                 fetch = await hold.read(read, offset, limits.fetch_bytes, limits.heartbeat_s)
                 slices, next_offset = await held_slices(memory, hold, fetch, offset)
                 del fetch
                 if not slices:
                     offset = max(offset, next_offset)
-                with memory.spare(partial(_drop, slices, unsent, hold)):
-                    while slices:
+                while slices:
+                    with memory.spare(partial(_drop, slices, unsent, hold)):
                         # Only the encoding of a response remains while it waits for the client.
                         unsent.extend(_responses(slices.popleft()))
                         while unsent:

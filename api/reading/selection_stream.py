@@ -82,6 +82,7 @@ class SelectionStream:
 
         Also raises what ``Broker.fetch`` and reading ``requests`` raise.
         """
+        memory = self._broker.response_memory
         async with RequestReader(self._read(requests), self._wakeup, self._leave) as reader:
             while self._begin is None and not reader.done():
                 await self._wakeup.wait()
@@ -93,7 +94,7 @@ class SelectionStream:
                 self._has_caught_up = False
                 while not self._has_caught_up:
                     self._skip_to(partition.offset)
-                    with CallHold(self._broker.response_memory, purpose=self._purpose) as hold:
+                    with CallHold(memory, kind="tail", purpose=self._purpose) as hold:
                         yield await self._next_response(number, end, hold)
                     # The read and the send may both have finished at once.
                     await defer_if_long(Work.READ)

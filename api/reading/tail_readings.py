@@ -102,6 +102,10 @@ class Call(Protocol):
         """Reads as the caller."""
         ...
 
+    def take_memory(self, size_bytes: int) -> bool:
+        """Return whether records of this size may be passed to :meth:`put`."""
+        ...
+
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
         """Queue a response for these subscriptions; an empty one ends them. Returns whether the
         call has room for more."""
@@ -411,7 +415,7 @@ class TailReadings:
         reading.offset = next_offset
         full_calls = []
         for call, numbers in list(reading.members.items()):
-            if call.is_over_budget and size_bytes:
+            if size_bytes and not call.take_memory(size_bytes):
                 _end_subscriptions(call, reading.members.pop(call))
             elif not call.put(numbers, response):
                 full_calls.append(call)

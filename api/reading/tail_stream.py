@@ -70,7 +70,7 @@ class TailStream:
         self._unsent_bytes = 0
         self._sending_bytes = 0
         self._memory = memory
-        self._hold = CallHold(memory)
+        self._hold = CallHold(memory, kind="tail")
         self._has_room = asyncio.Event()
         self._wakeup = Wakeup()
         self._error: BaseException | None = None
@@ -96,6 +96,11 @@ class TailStream:
                     await self._wakeup.wait()
             if self._error is not None:
                 raise self._error
+
+    def take_memory(self, size_bytes: int) -> bool:
+        """Return whether records of this size may be passed to :meth:`put`. Calls share a read, but
+        each transport makes its own copy."""
+        return not self.is_over_budget and self._hold.may_keep(size_bytes)
 
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
         """Queue a response for the subscriptions ``numbers``, and return whether there is room for
@@ -167,13 +172,18 @@ class TailStream:
 
     def _note_sent(self) -> None:
         self._sending_bytes = 0
+        if self._hold.granted_bytes and not self._unsent_bytes:
+            self._hold.release()
+            self.is_over_budget = False
         self._count_memory()
 
     def _count_memory(self) -> None:
         size_bytes, hold = self._unsent_bytes + self._sending_bytes, self._hold
         if size_bytes > UNCOUNTED_BYTES or hold.size_bytes:
             hold.keep(size_bytes)
-            self.is_over_budget = size_bytes > SMALL_BYTES and self._memory.room_for(hold.owner) < 0
+            memory = self._memory
+            max_bytes = SMALL_BYTES if memory.used_bytes < memory.limit_bytes else UNCOUNTED_BYTES
+            self.is_over_budget = size_bytes > max_bytes and memory.room_for(hold.owner) < 0
 
     def _next_message(self) -> TailMessage:
         if self._refused is not None:

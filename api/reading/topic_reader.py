@@ -111,7 +111,7 @@ class TopicReader:
         """After :meth:`drop`, for a reader that follows: return taken records again."""
         self._unfinished[partition] = offset
 
-    async def take(self) -> list[PlainRecords] | None:
+    async def take(self, *, has_heartbeats: bool = True) -> list[PlainRecords] | None:
         """Return the records for one response, none when a heartbeat is due, or None at the end."""
         if self._has_dropped:
             self._has_dropped = False
@@ -120,13 +120,7 @@ class TopicReader:
         while self._held_back:
             self._held_back.pop()()
         if not self._ready and self._error is None and not self._is_at_end():
-            timer = asyncio.get_running_loop().call_later(
-                self._limits.heartbeat_s, self._wakeup.notify
-            )
-            try:
-                await self._wakeup.wait()
-            finally:
-                timer.cancel()
+            await (self._wait_until_heartbeat() if has_heartbeats else self._wakeup.wait())
         if self._ready:
             return self._take_ready()
         if self._error is not None:
@@ -139,6 +133,13 @@ class TopicReader:
             for partition in self._unfinished:
                 self._tails.remove_reader(self._topic_id, partition)
         await self._tasks.close()
+
+    async def _wait_until_heartbeat(self) -> None:
+        timer = asyncio.get_running_loop().call_later(self._limits.heartbeat_s, self._wakeup.notify)
+        try:
+            await self._wakeup.wait()
+        finally:
+            timer.cancel()
 
     def _is_at_end(self) -> bool:
         return not (self._follow or self._unfinished)
@@ -197,6 +198,7 @@ class TopicReader:
             if not self._follow and partition not in self._ends:
                 self._ends[partition] = await find(Latest())
             offset = start if isinstance(start, int) else await find(start)
+            self._unfinished[partition] = offset
             offset = await self._read(partition, offset, self._ends.get(partition))
         except Exception as error:
             self._fail(partition, error)
@@ -216,7 +218,7 @@ class TopicReader:
         max_bytes = min(self._limits.fetch_bytes, share_bytes)
         is_behind = end is not None
         while end is None or offset < end:
-            with CallHold(self._memory, owner=self) as hold:
+            with CallHold(self._memory, owner=self, kind="plain") as hold:
                 if is_behind:  # otherwise another node might send records in vain
                     await hold.reserve(max_bytes)
                 place = (self._topic, partition, offset)

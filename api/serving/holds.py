@@ -62,7 +62,7 @@ class SubscriptionHolds(StreamHolds):
 
     def next_hold(self, topic: str | None) -> Hold:
         if topic is None and self._memory.is_pool_full:
-            return CallHold(self._memory, "subscriptions")
+            return CallHold(self._memory, "subscriptions", kind="tail")
         return super().next_hold(topic)
 
     def hand_over(self, hold: Hold) -> None:
@@ -73,7 +73,7 @@ class _KeptOpen(StreamHolds):
     """Pushes to a caller that may read its streams in any order, and may not retry."""
 
     def next_hold(self, topic: str | None) -> Hold:
-        return CallHold(self._memory)
+        return CallHold(self._memory, kind="pushed")
 
 
 class _Reopened(StreamHolds):
@@ -87,7 +87,11 @@ class _Reopened(StreamHolds):
             return super().next_hold(topic)
         owner = (CLIENT.get(), "pushed", topic, self._ceiling_bytes)
         return CallHold(
-            self._memory, owner, ceiling_bytes=self._ceiling_bytes, patience_s=_PUSH_WAIT_S
+            self._memory,
+            owner,
+            kind="pushed",
+            ceiling_bytes=self._ceiling_bytes,
+            patience_s=_PUSH_WAIT_S,
         )
 
     def note_sent(self, size_bytes: int, *, is_behind: bool) -> None:

@@ -77,3 +77,14 @@ async def test_responses_shrink_with_the_budget_but_not_those_at_the_end():
         assert list(map(records_in, await wire.fetch("t", 0, 1))) == [[], [(1, b"new")]]
         others.release()
         assert (await fetch_all(wire))[3] == [(0, VALUE)]
+
+
+@simulated
+async def test_a_fetch_gets_the_memory_that_becomes_free_while_it_waits():
+    async with filled() as (_, wire, memory):
+        with Hold(memory) as others:
+            others.keep(memory.limit_bytes)
+            fetching = asyncio.create_task(fetch_all(wire))
+            await asyncio.sleep(0.1)
+            assert memory.waiting == 1
+        assert await fetching == [[(0, VALUE)]] * 4

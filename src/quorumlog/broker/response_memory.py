@@ -13,7 +13,7 @@ Consumers near the end of the log need no hold. docs/design/read-path.md has the
 
 import asyncio
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -64,8 +64,8 @@ class _Client:
     Attributes:
         used_bytes: the larger of ``held_bytes`` and ``unsent_bytes``, which mostly count the same.
         unproven_bytes: the same, or 0 once ``prompt_bytes`` shows that its program reads.
-        taken_bytes: the sum of its finished reads.
-        prompt_bytes: the same since ``late_s``, when its last late transfer ended.
+        taken_bytes: the sum of its finished transfers.
+        prompt_bytes: the sum of its reads since ``late_s``, when it was last late.
         turn: rises with the time of its last grant, or else of its first use.
     """
 
@@ -77,14 +77,22 @@ class _Client:
         self.turn = turn
         self.is_new = True
 
+    def note_wait(self, since_s: float) -> None:
+        """The node has waited for the client until now."""
+        now_s = _now_s()
+        if now_s - since_s > LATE_S:
+            self.late_s, self.prompt_bytes = now_s, 0
 
-_ORDERS: Final[tuple[Callable[[_Client], float], ...]] = (
+
+_Order = Callable[[_Client], int]
+_ORDERS: Final[tuple[_Order, ...]] = (
     lambda client: client.turn,
     lambda client: -client.turn if client.is_new else client.turn,
     lambda client: -client.taken_bytes,
 )
-"""Free memory goes in rotation to the client that has waited longest, to the newest, and to the one
-that has taken most. With the first order alone, a reader would wait behind all stalled ones."""
+"""The memory for a kind of reader goes in rotation to the client that has waited longest, to the
+newest, and to the one that has taken most. With the first order alone, a reader would wait behind
+all stalled ones."""
 
 
 class ResponseMemory:
@@ -113,12 +121,15 @@ class ResponseMemory:
         """The holds that wait, by owner, with the size that they want."""
         self._favored: dict[Hashable, None] = {}
         """The owners among them whose holds were favored. It saves a scan at each release."""
+        self._trials: dict[str, Hold] = {}
+        """For each kind of reader, the one hold that got memory although it was not favored."""
         self._clients: dict[Hashable, _Client] = {}
         self._idle_clients: dict[Hashable, None] = {}
         self._transfers: dict[Transfer, None] = {}
         self._spare: dict[Callable[[], None], float] = {}
         self._turns = count(1)
-        self._orders = cycle(_ORDERS)
+        self._kind_turns: Counter[str] = Counter()
+        self._orders: dict[str, Iterator[_Order]] = defaultdict(lambda: cycle(_ORDERS))
         self._is_reclaim_due = False
         self._warnings = RateLimit(_LOG_INTERVAL_S)
 
@@ -144,11 +155,12 @@ class ResponseMemory:
     def spare(self, drop: Callable[[], None]) -> Iterator[None]:
         """For a block that waits with records which it can read again. If the block takes long and
         others need the memory, ``drop`` is called once."""
-        self._spare[drop] = _now_s()
+        self._spare[drop] = since_s = _now_s()
         try:
             yield
         finally:
             self._spare.pop(drop, None)
+            self._client(CLIENT.get()).note_wait(since_s)
 
     # -- counting ------------------------------------------------------------------------------
 
@@ -188,13 +200,21 @@ class ResponseMemory:
         client = self._client(hold.client)
         client.held_bytes += added_bytes
         self._recount(client)
-        if added_bytes < 0 and self._waiting:
+        if not size_bytes and self._trials.get(hold.kind) is hold:
+            del self._trials[hold.kind]
+            self._serve(self._waiting)
+        elif added_bytes < 0 and self._waiting:
             self._serve_after_release(hold.owner)
 
     # -- granting ------------------------------------------------------------------------------
 
+    @property
+    def _is_crowded(self) -> bool:
+        """Unproven clients have all that they may have. The rest is the *reserve*."""
+        return self._unproven_bytes >= self._max_unproven_bytes
+
     def _is_favored(self, hold: "Hold") -> bool:
-        """Whether it may get memory while unproven clients have all that they may have."""
+        """Whether it may get memory while the account is crowded."""
         if hold.purpose in ("nested", "request"):
             return True
         client = self._client(hold.client)
@@ -206,8 +226,9 @@ class ResponseMemory:
             return True
         if self.used_bytes >= self._max_read_bytes:
             return False
-        is_crowded = self._unproven_bytes >= self._max_unproven_bytes
-        return not is_crowded or (purpose != "request" and self._is_favored(hold))
+        if not self._is_crowded:
+            return True
+        return purpose != "request" and (hold.kind not in self._trials or self._is_favored(hold))
 
     def _is_within_own_limits(self, hold: "Hold") -> bool:
         """If it is not, no other client has to give up memory for it."""
@@ -221,6 +242,8 @@ class ResponseMemory:
         return self._has_room(hold) and self._is_within_own_limits(hold)
 
     def _grant(self, hold: "Hold", max_bytes: int) -> None:
+        if self._is_crowded and not self._is_favored(hold):
+            self._trials[hold.kind] = hold
         room_bytes = self.room_for(hold.owner) // hold.COPIES
         hold.granted_bytes = min(max_bytes, SMALL_BYTES if room_bytes < _READ_BYTES else room_bytes)
         hold.granted_s = self._granted_s[hold.owner] = _now_s()
@@ -229,15 +252,15 @@ class ResponseMemory:
         self._resize(hold, max(hold.granted_bytes, hold.least_bytes, hold.size_bytes))
 
     def _serve_after_release(self, owner: Hashable = None) -> None:
-        if self._unproven_bytes < self._max_unproven_bytes:
-            self._serve(self._waiting)
-        else:
-            self._serve([*self._favored, owner])
+        self._serve([*self._favored, owner] if self._is_crowded else self._waiting)
 
     def _serve(self, owners: Iterable[Hashable]) -> None:
         while ready := [hold for hold in self._first_holds(owners) if self._may_grant(hold)]:
-            order = next(self._orders)
-            hold = min(ready, key=lambda each: order(self._client(each.client)))
+            kind = min((each.kind for each in ready), key=self._kind_turns.__getitem__)
+            self._kind_turns[kind] = next(self._turns)
+            order = next(self._orders[kind])
+            of_kind = (each for each in ready if each.kind == kind)
+            hold = min(of_kind, key=lambda each: order(self._client(each.client)))
             # To the end, so that the owners of one client are served in rotation.
             queue = self._waiting[hold.owner] = self._waiting.pop(hold.owner)
             max_bytes, granted = queue[hold]
@@ -364,11 +387,11 @@ class Transfer:
         self.end()
 
     def end(self) -> None:
-        memory, now_s = self._memory, _now_s()
+        memory = self._memory
         del memory._transfers[self]
         client = memory._client(self.client)
-        if now_s - self.since_s > LATE_S:
-            client.late_s, client.prompt_bytes = now_s, 0
+        client.note_wait(self.since_s)
+        client.taken_bytes += self._size_bytes
         client.unsent_bytes -= self._size_bytes
         memory._recount(client)
         if memory._waiting and self._size_bytes > UNCOUNTED_BYTES:
@@ -396,6 +419,7 @@ class Hold:
         "granted_bytes",
         "granted_s",
         "is_refused",
+        "kind",
         "least_bytes",
         "owner",
         "purpose",
@@ -407,6 +431,7 @@ class Hold:
         memory: ResponseMemory,
         owner: Hashable = None,
         *,
+        kind: str = "requested",
         purpose: Purpose = "read",
         ceiling_bytes: float = math.inf,
         patience_s: float | None = None,
@@ -414,6 +439,7 @@ class Hold:
         """
         Args:
             owner: None: it shares none with other holds.
+            kind: of its reader. Kinds take turns, because a crowd mostly runs one program.
             ceiling_bytes: the use at which it gets nothing. The same for all holds of an owner.
             patience_s: replaces timeouts. It waits until this time after its owner last got memory.
         """
@@ -421,6 +447,7 @@ class Hold:
         self._memory = memory
         self.client = CLIENT.get()
         self.owner: Hashable = object() if owner is None else owner
+        self.kind = kind
         self.purpose = purpose
         self.ceiling_bytes = ceiling_bytes
         self.size_bytes = self.granted_bytes = 0
@@ -434,10 +461,10 @@ class Hold:
     def __exit__(self, *error: object) -> None:
         self.release()
 
-    def set_apart(self, kind: str) -> None:
+    def set_apart(self, name: str) -> None:
         """Before a read of the bucket gets memory: let only such reads wait for it."""
         if not self.size_bytes:
-            self.owner = (self.owner, kind)
+            self.owner = (self.owner, name)
             if self.purpose == "read":
                 self.purpose = "download"
 
@@ -493,7 +520,6 @@ class Hold:
     def release(self) -> None:
         if self.granted_bytes and self.purpose == "read":
             client = self._memory._client(self.client)
-            client.taken_bytes += self.size_bytes
             if self.granted_s > client.late_s:
                 client.prompt_bytes += max(self.size_bytes, 1)
         self.granted_bytes = 0

@@ -70,6 +70,8 @@ class AsyncLease(KeepsFormerNames):
         self._cancels_on_loss = False
         """Whether a loss cancels the ``async with`` block."""
         self._port = port
+        self._phase: float | None = None
+        """Leases with the same phase, from 0 to 1, and time to live are renewed together."""
         self._renewed_s = sent_s
         """When the last confirmed renewal of this object was sent."""
         self._external = port.renew_externally(id, self.ttl_s)
@@ -126,10 +128,18 @@ class AsyncLease(KeepsFormerNames):
         else:
             self._on_loss.append(callback)
 
+    def _until_renewal_s(self) -> float:
+        if self._phase is None:
+            return self._until_s(RENEW_AFTER)
+        interval_s = RENEW_AFTER * self.ttl_s
+        # A timer may fire a little early, which must not cause a second renewal.
+        latest_s = self._until_s(RENEW_AFTER) + _RETRY_S
+        return latest_s - (self._port.now_s() + latest_s - self._phase * interval_s) % interval_s
+
     async def _keep(self) -> None:
         """Renew the lease for as long as possible. The end of this task reports the loss."""
         while True:
-            await asyncio.sleep(max(self._until_s(RENEW_AFTER), 0.0))
+            await asyncio.sleep(max(self._until_renewal_s(), 0.0))
             sent_s = self._port.now_s()
             if not self.is_valid:
                 return

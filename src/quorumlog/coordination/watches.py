@@ -28,6 +28,7 @@ class AsyncWatch(Generic[V]):
         self._request = request
         self._events: deque[pb.Event] = deque()
         self._is_polling = False
+        self._hold_s = HOLD_S
         self._pacer = Pacer()
 
     @property
@@ -73,7 +74,7 @@ class AsyncWatch(Generic[V]):
         last_revision = None
         while not self._events:
             remaining_s = max(deadline_s - self._port.now_s(), 0.0)
-            revision = await self._fetch(min(remaining_s, HOLD_S))
+            revision = await self._fetch(min(remaining_s, self._hold_s))
             if self._port.now_s() >= deadline_s:
                 # Read up to the present revision only, because other keys may change all the time.
                 last_revision = revision if last_revision is None else last_revision

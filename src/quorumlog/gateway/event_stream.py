@@ -57,7 +57,7 @@ class EventStream:
         self._chosen = chosen
         self._memory = memory
         self._heartbeat_s = heartbeat_s
-        self._hold = CallHold(memory)
+        self._hold = CallHold(memory, kind="events")
         self._unsent: deque[EncodedEvents] = deque()
         self._position = reader.offset
         """After the events that were sent."""
@@ -73,12 +73,13 @@ class EventStream:
                 # A filter would collect new events for a stalled caller, and nothing counts those.
                 timer = loop.call_later(LATE_S, reader.drop_unread)
                 try:
-                    with self._hold, self._memory.spare(self._drop):
-                        while self._unsent:
-                            self._position = self._unsent[0].next_position
+                    while self._unsent:
+                        self._position = self._unsent[0].next_position
+                        with self._memory.spare(self._drop):
                             yield self._unsent.popleft()
                 finally:
                     timer.cancel()
+                self._hold.release()
         finally:
             self._drop()
 

@@ -54,18 +54,15 @@ class GroupMember:
         self._services = services
         self._partitions: dict[int, _Partition] = {}
         self._reading: asyncio.Task[None] | None = None
+        self._has_progress = asyncio.Event()
+        self._committing = asyncio.Lock()
 
     async def serve(self) -> None:
         await self._member.open()
         self._stream.send()
+        self._stream.start(self._commit_progress())
         while True:
-            rebalance = await self._member.next_rebalance(_COMMIT_S)
-            if self._member.is_lost:
-                # This node may be cut off, so the caller had better try another one.
-                raise AssignmentLost(self._member.group)
-            if rebalance is None:
-                await self._commit()
-                continue
+            rebalance = await self._member.next_rebalance()
             if rebalance.kind == "assigned":
                 for number, offset in self._member.committed.items():
                     self._partitions.setdefault(number, _Partition(offset))
@@ -76,6 +73,7 @@ class GroupMember:
 
     def accept(self, receipts: Sequence[_Receipt]) -> None:
         """A commit looks only at the receipts that remain."""
+        self._has_progress.set()
 
     def fail(self, receipt: _Receipt, failure: pb.JoinGroupRequest.Failure) -> None:
         raise InvalidArgument(
@@ -96,9 +94,18 @@ class GroupMember:
         await self._stream.until(
             lambda: revoked.isdisjoint(each.partition for each in receipts), DEFAULT_RECORD_GRACE_S
         )
-        await self._commit()
-        for number in numbers:
-            del self._partitions[number]
+        async with self._committing:
+            await self._commit()
+            for number in numbers:
+                del self._partitions[number]
+
+    async def _commit_progress(self) -> None:
+        while True:
+            await self._has_progress.wait()
+            await asyncio.sleep(_COMMIT_S)
+            self._has_progress.clear()
+            async with self._committing:
+                await self._commit()
 
     async def _commit(self) -> None:
         if self._member.is_lost:
@@ -130,7 +137,7 @@ class GroupMember:
         async with aclosing(reader):
             for number in numbers:
                 reader.add(number, At(self._partitions[number].next_offset))
-            while (taken := await reader.take()) is not None:
+            while (taken := await reader.take(has_heartbeats=False)) is not None:
                 if taken:
                     await self._send_all(taken, reader)
 
@@ -167,6 +174,7 @@ class GroupMember:
             unsent.append(rest)
         partition = self._partitions[records.partition]
         partition.next_offset = records.next_offset
+        self._has_progress.set()  # it may have passed removed records
         if records.offsets:
             receipt = _Receipt(partition, self._stream.next_id, records.offsets)
             self._stream.send(records.encoded, [receipt] * len(records.offsets))

@@ -199,9 +199,10 @@ class MemberStream:
     async def _receive(self, membership: Membership) -> None:
         await self.until(lambda: self._has_joined)
         while (request := await self._next_request()) is not None:
-            self._check(request)
-            await self._acknowledge(request, membership)
-            self._notify()
+            if request.ListFields():  # otherwise it is only a heartbeat
+                self._check(request)
+                await self._acknowledge(request, membership)
+                self._notify()
         self.end()
 
     async def _next_request(self) -> pb.JoinGroupRequest | None:

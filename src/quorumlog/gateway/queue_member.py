@@ -8,7 +8,7 @@ from typing import Final
 from quorumlog.broker.response_memory import LATE_S, SMALL_BYTES, CallHold, Hold, ResponseMemory
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.jobs import rejected, released
-from quorumlog.client.groups.relayed import RelayedJob
+from quorumlog.client.groups.relayed import RelayedJob, relay_session
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Session
 from quorumlog.errors import AssignmentLost
 from quorumlog.gateway.member_stream import MemberStream
@@ -41,6 +41,7 @@ class QueueMember:
         session = self._session = self._queue._session
         if session is None:
             raise AssignmentLost(self._queue.group)
+        relay_session(session)
         session.budget = _ReadAhead(self._stream.memory)
         self._stream.start(session.raise_at_end())
         self._stream.send()
@@ -48,7 +49,7 @@ class QueueMember:
             room = await self._stream.room()
             if session.received:
                 await defer(Work.READ)
-            with CallHold(self._stream.memory) as hold:
+            with CallHold(self._stream.memory, kind="plain") as hold:
                 await self._send(session, room, hold)
 
     def accept(self, receipts: Sequence[RelayedJob]) -> None:

@@ -51,8 +51,8 @@ _AHEAD_RECORDS: Final = 2000
 _RECORDS_PER_STEP: Final = 100
 _REREAD_BYTES: Final = 8 * 1024
 """Small batches are read again together, because their records are often due together."""
-_WAIT_S: Final = 2.0
-"""A fetch waits this long for records, and the next one looks for the leader again."""
+_WAIT_S: Final = 20.0
+"""A fetch waits this long for records. A change of the leader ends it earlier."""
 _WAIT_ALONE_S: Final = 600.0
 """The same on a node without a network, where no other leader can have the records."""
 _RETRY_S: Final = 0.2

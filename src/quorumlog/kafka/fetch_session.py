@@ -182,7 +182,7 @@ class FetchSession:
         self.topics: dict[TopicKey, FollowedTopic] = {}
         self.partitions: dict[Followed, None] = {}
         self.caught_up_s = -math.inf
-        self.hold = Hold(memory)
+        self.hold = Hold(memory, kind="kafka")
         self.read_ahead = ReadAhead(memory, self.hold.owner)
         self._shared = shared
         self._counted = 0

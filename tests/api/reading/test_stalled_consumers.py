@@ -96,6 +96,28 @@ async def test_beyond_the_pool_a_stalled_client_costs_one_response(cluster, memo
             task.cancel()
 
 
+async def test_subscriptions_that_share_a_large_read_stay_within_the_account(cluster, memory):
+    async def subscribe(client):
+        async def send(response):
+            if len(response) > 1000:
+                await asyncio.Future()
+
+        CLIENT.set(client)
+        requests = asyncio.Queue()
+        request = pb.TailRequest(consume=consume_request(cluster, offset=3, follow=True))
+        requests.put_nowait(request.SerializeToString())
+        await cluster.services.methods[LOG + "Tail"].stream(requests.get, send, LOCAL_CALLER)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(subscribe(client)) for client in range(300)]
+        for value in (b"small", VALUES[0]):
+            await LogService(cluster.broker).Produce(produce(value), LOCAL_CALLER)
+            await asyncio.sleep(1)
+        assert LIMIT_BYTES // 2 < memory.used_bytes < LIMIT_BYTES
+        for task in tasks:
+            task.cancel()
+
+
 async def test_a_paused_consumer_does_not_stop_another_one_of_its_client(cluster, others):
     async with consume(cluster) as paused:
         await anext(paused), await anext(paused)

@@ -331,9 +331,12 @@ class Member(Generic[V]):
         self._notify()
         self._tasks.start(self._join_again(), self.group)
 
+    def _watch_seat(self, seat: str, revision: int) -> AsyncWatch[bytes]:
+        return self.table.watch(f"{keys.SEAT}{seat}/", start_revision=revision)
+
     async def _follow(self, lease: AsyncLease, seat: str, revision: int) -> None:
         """Follow the keys of the seat, and commit from time to time."""
-        watch = self.table.watch(f"{keys.SEAT}{seat}/", start_revision=revision)
+        watch = self._watch_seat(seat, revision)
         interval_s = self.options.auto_commit_s
         try:
             while True:

@@ -1,15 +1,35 @@
 """The members that a node runs for its gRPC callers (``quorumlog.gateway``)."""
 
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any, Final, cast
+from zlib import crc32
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.jobs import Delivery
 from quorumlog.client.groups.member import Member, Rebalance, _Owned
-from quorumlog.client.groups.session import Outcome
+from quorumlog.client.groups.session import Outcome, Session
+from quorumlog.coordination.leases import AsyncLease
+from quorumlog.coordination.watches import AsyncWatch
+from quorumlog.errors import AssignmentLost
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import Start
+
+_HOLD_S: Final = 30.0
+"""The duration of a long poll. Clients use shorter ones, which the timeouts of proxies allow."""
+_PHASES: Final = 8
+"""The groups of one phase share a flush. All at once would hold up the event loop."""
+
+
+def relay_session(session: Session) -> None:
+    """Make the session of a queue member as cheap as a :class:`RelayedMember` while it is idle."""
+    session.hold_s = _HOLD_S
+    _renew_with_group(session.lease, session.group)
+
+
+def _renew_with_group(lease: AsyncLease, group: str) -> None:
+    """Simultaneous renewals share one call and one batch."""
+    lease._phase = crc32(group.encode()) % _PHASES / _PHASES
 
 
 class RelayedMember(Member[Any]):
@@ -30,13 +50,29 @@ class RelayedMember(Member[Any]):
         """The committed offset of each partition that is assigned."""
         return {place.partition: owned.committed for place, owned in self._owned.items()}
 
-    async def next_rebalance(self, timeout_s: float) -> Rebalance | None:
-        return cast(Rebalance | None, await self.step(timeout_s))
+    async def next_rebalance(self) -> Rebalance:
+        """Raises AssignmentLost. This node may be cut off, so its caller should try another one."""
+        return cast(Rebalance, await self.step(None))
 
     async def store(self, offsets: Mapping[int, int]) -> None:
         """Commit the offsets of those partitions that are still assigned."""
         owned = [each for each in self._owned.values() if each.place.partition in offsets]
         await self._store({each: offsets[each.place.partition] for each in owned})
+
+    def _ready(self, max_records: int) -> Rebalance | bool | None:
+        ready = super()._ready(max_records)
+        if self.is_lost:
+            raise AssignmentLost(self.group)
+        return ready
+
+    def _watch_seat(self, seat: str, revision: int) -> AsyncWatch[bytes]:
+        watch = super()._watch_seat(seat, revision)
+        watch._hold_s = _HOLD_S
+        return watch
+
+    async def _follow(self, lease: AsyncLease, seat: str, revision: int) -> None:
+        _renew_with_group(lease, self.group)
+        await super()._follow(lease, seat, revision)
 
     def _read(self, owned: _Owned) -> None:
         pass

@@ -95,7 +95,7 @@ class Session:
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
         has_lost_outcomes: the session has ended before the cluster had confirmed all outcomes.
-        budget: a node sets it for the members that it runs.
+        budget, hold_s: a node sets them for the members that it runs.
     """
 
     def __init__(
@@ -117,6 +117,7 @@ class Session:
         self.received: deque[tuple[pb.Job, int]] = deque()
         self.error: QuorumlogError | None = None
         self.budget: ReadAheadBudget | None = None
+        self.hold_s = HOLD_S
         self._port = port
         self.group = group
         self._topic = topic
@@ -177,7 +178,7 @@ class Session:
                 lease=self.lease.id,
                 sequence=self._sequence,
                 max_records=min(count, MAX_OPERATIONS),
-                wait_ms=int(HOLD_S * 1000),
+                wait_ms=int(self.hold_s * 1000),
             )
             try:
                 response = await self._call("Receive", request, pb.ReceiveResponse)

@@ -11,7 +11,7 @@ class HttpMemory:
     def __init__(self, memory: ResponseMemory, close: Callable[[], None]) -> None:
         self._memory = memory
         self._close = close
-        self._hold = Hold(memory)
+        self._hold = Hold(memory, kind="http")
         self._parsed = Hold(memory, purpose="nested")
         """What a write needs besides its body, which it cannot release meanwhile."""
 
