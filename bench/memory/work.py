@@ -19,6 +19,8 @@ BATCH_RECORDS: Final = 250
 """These fill a batch of the default size, which is the least that a reader gets."""
 
 _EVENTS: Final = 50
+_CONNECT_S: Final = 120.0
+"""A slow start counts as a pause, and does not end the measurement."""
 
 
 class Progress(NamedTuple):
@@ -45,7 +47,7 @@ def run_job(job: Callable[[], Sizes], duration_s: float) -> Progress:
 
 
 async def fill(target: Target) -> None:
-    async with AsyncClient(target.grpc) as client:
+    async with AsyncClient(target.grpc, connect_timeout_s=_CONNECT_S) as client:
         for topic in (HISTORY, IMPORTED):
             await client.create_topic(topic, partitions=PARTITIONS)
         value = os.urandom(RECORD_BYTES)
@@ -64,7 +66,10 @@ async def _append_events(client: AsyncClient, number: int) -> None:
 async def import_records(target: Target) -> Sizes:
     """As fast as the node takes them, with some events for the subscribers."""
     value = os.urandom(RECORD_BYTES)
-    async with AsyncClient(target.grpc) as client, client.producer(IMPORTED) as producer:
+    async with (
+        AsyncClient(target.grpc, connect_timeout_s=_CONNECT_S) as client,
+        client.producer(IMPORTED) as producer,
+    ):
         for number in itertools.count():
             for _ in range(BATCH_RECORDS):
                 await producer.submit(value, partition=number % PARTITIONS)
@@ -75,7 +80,7 @@ async def import_records(target: Target) -> Sizes:
 
 async def replay(target: Target, evicted: Path | None = None) -> Sizes:
     """All partitions at once, again and again. ``evicted`` first leaves the page cache."""
-    async with AsyncClient(target.grpc) as client:
+    async with AsyncClient(target.grpc, connect_timeout_s=_CONNECT_S) as client:
         while True:
             if evicted is not None:
                 await asyncio.to_thread(page_cache.evict, evicted)
