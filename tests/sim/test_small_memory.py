@@ -16,7 +16,7 @@ def test_the_cluster_keeps_its_guarantees_while_followers_omit_batches(monkeypat
         omitted.append(replica.group)
         keep_contact(replica, *more)
 
-    monkeypatch.setattr(Budgets, "batch_bytes", 2000)
+    monkeypatch.setattr(Budgets, "batch_bytes", 800)
     monkeypatch.setattr(Budgets, "tail_bytes", 1 << 20)
     monkeypatch.setattr(Budgets, "uncommitted_bytes", 1 << 20)
     monkeypatch.setattr(batch_memory, "SMALL_BYTES", 500)

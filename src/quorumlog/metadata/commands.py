@@ -14,7 +14,6 @@ from quorumlog.metadata.model import (
     check_partition_count,
     check_replica_count,
 )
-from quorumlog.metadata.permissions import check_change
 from quorumlog.metadata.quotas import check_quota
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.topic_config import check_topic_config
@@ -80,6 +79,8 @@ def check_command(command: metadata_pb2.Command) -> None:
         case "set_cluster":
             check_cluster_settings(command.set_cluster)
         case "change_permissions":
+            from quorumlog.metadata.permissions import check_change  # a script has no permissions
+
             check_change(command.change_permissions)
         case "set_quota":
             check_quota(command.set_quota)

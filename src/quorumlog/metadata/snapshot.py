@@ -64,7 +64,6 @@ from quorumlog.metadata.model import (
     PartitionInfo,
     Topic,
 )
-from quorumlog.metadata.permissions import decode_policy, encode_policy
 from quorumlog.metadata.quotas import Quotas
 from quorumlog.permissions.policy import Policy
 from quorumlog.protocol.quotas import LOWEST
@@ -140,6 +139,8 @@ def encode(contents: Contents) -> bytes:
         "topics": [_encode_topic(topic) for topic in contents.topics],
     }
     if contents.policy != Policy():
+        from quorumlog.metadata.permissions import encode_policy  # a script has no permissions
+
         tree |= {"format": _WITH_PERMISSIONS, "permissions": encode_policy(contents.policy)}
     if contents.level is not None:
         tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
@@ -231,7 +232,11 @@ def _decode_contents(tree: dict[str, Any]) -> Contents:
         # These formats lack some keys, which get the values of a new cluster.
         settings = {"settings": _CLUSTER_DEFAULTS, "free_index": 0}
         tree = {"removed": [], "voters": [0, []], **settings, **tree}
-    has_permissions = format_number == _WITH_PERMISSIONS or "permissions" in tree
+    policy = Policy()
+    if format_number == _WITH_PERMISSIONS or "permissions" in tree:
+        from quorumlog.metadata.permissions import decode_policy
+
+        policy = decode_policy(tree["permissions"])
     voters_index, voters = tree["voters"]
     return Contents(
         applied_index=int(tree["applied_index"]),
@@ -244,7 +249,7 @@ def _decode_contents(tree: dict[str, Any]) -> Contents:
         topics=tuple(_decode_topic(topic, format_number) for topic in tree["topics"]),
         settings=ClusterSettings(**_decode_settings(tree["settings"], _CLUSTER_DEFAULTS)),
         free_index=int(tree["free_index"]),
-        policy=decode_policy(tree["permissions"]) if has_permissions else Policy(),
+        policy=policy,
         level=parse_level(tree["level"]) if format_number == _WITH_LEVEL else None,
         restored=_decode_restore(*tree["restored"]) if "restored" in tree else None,
         deleted=tuple(

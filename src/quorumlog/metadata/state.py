@@ -38,7 +38,6 @@ from quorumlog.errors import (
     UnreviewedLoss,
     UnsafeChange,
 )
-from quorumlog.metadata import permissions
 from quorumlog.metadata import snapshot as metadata_snapshot
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.commands import check_command, parse_command
@@ -443,6 +442,8 @@ class MetadataState:
                 self.settings = self.settings.changed_by(command.set_cluster)
                 return []
             case "change_permissions":
+                from quorumlog.metadata import permissions  # a script has none
+
                 self.policy = permissions.changed(self.policy, command.change_permissions)
                 return []
             case "set_quota":

@@ -34,7 +34,6 @@ from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.pinned_disk import PinnedDisk
 from quorumlog.runtime.system import ThreadExecutor
 
 _log = get_logger(__name__)
@@ -205,6 +204,8 @@ async def hold_directory(
     begun to write is written before another process can have the lock. Arguments and errors are
     those of :meth:`DataDirectory.open`.
     """
+    from quorumlog.runtime.pinned_disk import PinnedDisk  # only nodes with a network get here
+
     data = await finish(
         # The real path, because a symbolic link that is changed later must not split the data.
         executors[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix, new_id)),

@@ -8,13 +8,15 @@ import re
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.permissions.rules import check_principal
 from quorumlog.protocol.names import check_name
-from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.types import subclassable
+
+if TYPE_CHECKING:
+    from quorumlog.runtime.lifetimes import Lifetime
 
 VARIABLE: Final = "QUORUMLOG_TOKEN"
 METADATA_KEY: Final = "authorization"
@@ -46,7 +48,9 @@ class Token:
         return bool(self.expires_ms is not None and now_ms >= self.expires_ms)
 
 
-def lifetime_of(token: Token) -> Lifetime:
+def lifetime_of(token: Token) -> "Lifetime":
+    from quorumlog.runtime.lifetimes import Lifetime  # a script has no tokens
+
     end_s = math.inf if token.expires_ms is None else token.expires_ms / 1000
     return Lifetime(token.created_ms / 1000, end_s)
 
