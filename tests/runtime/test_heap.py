@@ -31,3 +31,23 @@ def test_freed_pieces_of_messages_cause_no_further_page_faults():
     output = subprocess.check_output([sys.executable, "-S", "-c", PROGRAM, heap.__file__], env={})
     without, kept = map(int, output.split())
     assert kept < without / 10
+
+
+THREADS = """
+import ctypes, runpy, sys, threading
+
+runpy.run_path(sys.argv[1])["limit_arenas"]()
+barrier = threading.Barrier(7)
+for _ in range(6):
+    threading.Thread(target=lambda: (bytearray(50_000), barrier.wait())).start()
+barrier.wait()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have other rules")
+@pytest.mark.parametrize(("environment", "arenas"), [({}, 2), ({"MALLOC_ARENA_MAX": "5"}, 5)])
+def test_threads_share_few_heaps(environment, arenas):
+    command = [sys.executable, "-S", "-c", THREADS, heap.__file__]
+    output = subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT)
+    assert output.count(b"Arena ") == arenas

@@ -19,7 +19,7 @@ from quorumlog.node.node import Node
 from quorumlog.node.systemd import SupervisedNode
 from quorumlog.quoting import escaped
 from quorumlog.runtime.collector import tune_garbage_collector
-from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.runtime.heap import keep_freed_memory, limit_arenas
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.runtime.system import raise_descriptor_limit, shorten_switch_interval
 
@@ -125,6 +125,7 @@ async def serve(
     """Run ``node`` until ``stop`` is set. Raises its failure."""
     shorten_switch_interval()
     keep_freed_memory()
+    limit_arenas()
     tune_garbage_collector(asyncio.get_running_loop())
     await node.start()
     on_start(node)
