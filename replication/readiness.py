@@ -38,8 +38,9 @@ from quorumlog.types import RaftGroupId
 ROUND_S: Final = 2.0
 """As long as a replica that is in sync may lag. A key index follows its log once a second."""
 
-STUCK_S: Final = 60.0
-"""A replica that has loaded nothing for this time is stuck, even without an error."""
+STUCK_S: Final = 300.0
+"""A replica that has loaded nothing for this time is stuck, even without an error. The build of a
+large key index pauses for its merges."""
 
 MAX_CHECKED_AT_ONCE: Final = 64
 """Replicas that are checked in one heartbeat interval; the others follow."""

@@ -441,6 +441,10 @@ class KeyIndex:
 
     # -- maintenance and conversion --------------------------------------------------------------
 
+    def is_crowded(self) -> bool:
+        """Whether a step of :meth:`advance` may take long without :meth:`maintain`."""
+        return self._store.is_crowded()
+
     def needs_maintenance(self, now_s: float) -> bool:
         """Whether :meth:`maintain` has work at this monotonic time. It does not block."""
         return now_s >= self._paused_until_s and self.has_work(now_s)

@@ -224,6 +224,9 @@ class SqliteKeyStore:
     def open(self, keys: "KeyRing | None") -> None:
         """The file is open already, and is not encrypted."""
 
+    def is_crowded(self) -> bool:
+        return False
+
     def needs_maintenance(self, now_s: float) -> bool:
         return False
 

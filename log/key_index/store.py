@@ -185,6 +185,10 @@ class KeyStore(Protocol):
         holes, and the uncertainty about the time before ``tracks_deleted``, only ``with_holes``."""
         ...
 
+    def is_crowded(self) -> bool:
+        """Whether :meth:`write` will soon take long, unless :meth:`maintain` is called first."""
+        ...
+
     def needs_maintenance(self, now_s: float) -> bool:
         """Whether :meth:`maintain` has work at this monotonic time. It does not block."""
         ...
@@ -266,6 +270,9 @@ class MemoryKeyStore:
 
     def open(self, keys: "KeyRing | None") -> None:
         """There is nothing to load."""
+
+    def is_crowded(self) -> bool:
+        return False
 
     def needs_maintenance(self, now_s: float) -> bool:
         return False

@@ -234,6 +234,10 @@ class Layers:
     def needs_merge(self) -> bool:
         return not self._is_closed and bool(self._merges or self._due())
 
+    def is_crowded(self) -> bool:
+        """Whether one of the next flushes would do a whole merge."""
+        return len(self.view.runs) >= _MAX_RUNS - 2 and self.needs_merge()
+
     def _unmerged(self) -> Sequence[Run]:
         """The runs after those that are being merged."""
         start = max((_next_flush(each.inputs) for each in self._merges[-1:]), default=0)

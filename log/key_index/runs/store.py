@@ -172,6 +172,9 @@ class RunKeyStore:
         if changed != state:
             self._layers.add({}, changed)
 
+    def is_crowded(self) -> bool:
+        return self._layers.is_crowded()
+
     def needs_maintenance(self, now_s: float) -> bool:
         return self._needs_flush(now_s) or self._layers.needs_merge() or self._needs_purge(now_s)
 

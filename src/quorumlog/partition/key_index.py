@@ -207,6 +207,7 @@ class PartitionKeyIndex:
     async def _add_applied(self) -> None:
         """In steps, because the indexes of all partitions share one thread."""
         index, through = self._index, self.replica.applied_index
+        now_s = asyncio.get_running_loop().time
         is_step = True
         step = partial(index.advance, through, self._appends.versions_of, is_step)
         while True:
@@ -219,6 +220,8 @@ class PartitionKeyIndex:
             if not covered_index < index.covered_index < through:
                 return
             self._has_more_steps = True
+            while index.is_crowded() and index.needs_maintenance(now_s()):
+                await self._executor.run(partial(index.maintain, now_s()))
 
     @property
     def backlog(self) -> Backlog | None:

@@ -11,6 +11,7 @@ from quorumlog.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_index import index as key_index
+from quorumlog.log.key_index.runs import layers
 from quorumlog.replication import readiness
 from quorumlog.replication.driver import CoreDriver
 from sim.mutant import Mutant
@@ -235,6 +236,23 @@ async def test_a_build_leaves_the_thread_to_other_indexes(cluster, client, monke
     grown.finish("n2")
     await asyncio.sleep(0.2)
     assert seen == set(range(grown.replica("n2").applied_index + 1))
+
+
+@on_nodes(3)
+async def test_a_build_merges_its_runs_in_steps_of_their_own(cluster, client, monkeypatch):
+    grown = await Grown.on(cluster, client, "key_index")
+    for number in range(40):
+        await client.event_store("s").append(f"k{number}", NewEvent(1, "E"))
+    await grown.restart_loading("n2")
+    monkeypatch.setattr(key_index, "_STEP_BYTES", 1)
+    monkeypatch.setattr(layers, "SMALL_RUN_BYTES", 0)
+    monkeypatch.setattr(layers, "_MAX_RUNS", 10)
+    index = cluster.nodes["n2"].controller.key_indexes[grown.partition.group]
+    runs = set()
+    cluster.loop.after_turn = lambda _: runs.add(len(index._index._store._layers.view.runs))
+    grown.finish("n2")
+    await cluster.until(lambda: index.backlog is None)
+    assert max(runs) == 8  # beyond 10, a step that adds would do a whole merge
 
 
 MUTANTS = [
