@@ -64,7 +64,7 @@ class DeadLetters:
                 break
         await replica.lead()
         # The keys may have changed while the records were read. Then the next step begins again.
-        if all(replica.state.rows.get(key) is row for key, row in letters.moved.items()):
+        if all(replica.state.rows.get(key) == row for key, row in letters.moved.items()):
             for part in letters.parts.values():
                 self._topics.resolve(part)
             changes = replica.new_changes()

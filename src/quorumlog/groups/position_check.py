@@ -124,14 +124,14 @@ class PositionCheck:
                 return
         await replica.committed()
         # The time at which the position was written is that of its batch in the table's log.
-        # A write during an `await` replaces the row, which the comparisons with `is` notice.
+        # A write during an `await` gives the key a row with another offset.
         written_ms = 0
         if row is not None:
             is_committed = row.offset < replica.log.end
             if is_committed:
                 batches, _ = await replica.log.read(row.offset, 1, Work.MAINTENANCE)
                 written_ms = batches[0].header.timestamp_ms
-            if not is_committed or replica.state.rows.get(key) is not row:
+            if not is_committed or replica.state.rows.get(key) != row:
                 raise Unavailable(f"the position in {source} is changing")
         # The first record that was certainly appended after that. The group cannot have read it.
         # If there is no such record, this is the end of the partition.
@@ -151,7 +151,7 @@ class PositionCheck:
             # new.
             unread = min(position, await self._topics.find_offset(source, written_ms + 1))
             await replica.lead()
-            if replica.state.rows.get(key) is not row:
+            if replica.state.rows.get(key) != row:
                 raise Unavailable(f"the position in {source} is changing")
             self._rewind(source, unread, scope)
             _log.warning("group_rewound", **where, position=position, end=end, new_position=unread)

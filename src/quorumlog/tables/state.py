@@ -1,6 +1,8 @@
 """The state of a table: its newest rows, and what is derived from them. It does no I/O."""
 
-from typing import Final, TypeVar
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -20,6 +22,36 @@ REMEMBERED_DELETIONS: Final = 50_000
 """The history of a deleted key is found as long as it is among these."""
 
 
+_Fields = tuple[Any, ...]
+"""A row as a plain tuple. The garbage collector ceases to visit those, but never a named one. With
+250,000 named tuples, a full collection would stop the node for an election timeout."""
+
+_row_of: Final = partial(tuple.__new__, Row)
+
+
+class Rows(Mapping[bytes, Row]):
+    """A view of the rows of a table, by their keys."""
+
+    def __init__(self, fields: Mapping[bytes, _Fields]) -> None:
+        self._fields = fields
+
+    def get(self, key: bytes) -> Row | None:  # type: ignore[override]
+        fields = self._fields.get(key)
+        return None if fields is None else _row_of(fields)
+
+    def __getitem__(self, key: bytes) -> Row:
+        return _row_of(self._fields[key])
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._fields
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._fields)
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+
 class TableState:
     """A function of the newest row of each key. So a compacted log gives the same state as the
     whole log, and setting the previous row of a key undoes a change.
@@ -28,7 +60,8 @@ class TableState:
     """
 
     def __init__(self) -> None:
-        self.rows: dict[bytes, Row] = {}
+        self._fields: dict[bytes, _Fields] = {}
+        self.rows = Rows(self._fields)
         """Without tombstones."""
         self.end = 0
         """The offset after the last row. No revision is greater."""
@@ -47,12 +80,13 @@ class TableState:
         self.changed_leases: dict[str, list[int]] = {}
         """By lock: the leases that have begun, ended or got a value. The owner clears this."""
         self.parts: dict[int, stored.Parts] = {}
-        self._deleted: Recent[Row] = Recent(REMEMBERED_DELETIONS)
+        self._deleted: Recent[_Fields] = Recent(REMEMBERED_DELETIONS)
         self._deadlines: SortedSet[tuple[int, bytes]] = SortedSet()
 
     def newest(self, key: bytes) -> Row | None:
         """The newest row of ``key``, which may be a recent tombstone."""
-        return self.rows.get(key) or self._deleted.get(key)
+        fields = self._fields.get(key) or self._deleted.get(key)
+        return None if fields is None else _row_of(fields)
 
     def next_deadline(self) -> tuple[int, bytes] | None:
         """The earliest time at which a row expires, and its key."""
@@ -80,9 +114,9 @@ class TableState:
             if before.expires_at_ms:
                 self._deadlines.remove((before.expires_at_ms, key))
         if after is None:
-            self.rows.pop(key, None)
+            self._fields.pop(key, None)
         else:
-            self.rows[key] = after
+            self._fields[key] = after[:]
             self.size_bytes += size_of(key, after.value)
             if after.expires_at_ms:
                 self._deadlines.add((after.expires_at_ms, key))
@@ -104,7 +138,7 @@ class TableState:
         if row is None:
             self._deleted.discard(key)
         else:
-            self._deleted.add(key, row)
+            self._deleted.add(key, row[:])
 
     def _set_own(self, key: bytes, before: Row | None, after: Row | None) -> None:
         value = None if after is None else after.value
