@@ -48,7 +48,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 from quorumlog.groups.control import rows_in_pages, value_of
@@ -98,6 +98,8 @@ _SOON_MS: Final = 60_000
 """The content of a delayed record is worth keeping if the record is due within this time."""
 _STEPS: Final = 2000
 """One call looks at no more records than this."""
+_LOADED_CHUNKS: Final = _STEPS // CHUNK
+"""In one step of a new leader, for which all consumers wait."""
 _STEPS_TO_WAKE_CHUNK: Final = 8
 """Apart from its records, a chunk counts as this number of steps."""
 _READY: Final = 2000
@@ -132,6 +134,8 @@ class Lane:
         contents: of some records in ``delayed``, by offset.
         is_reported: whether the table has its key ``blocked``, which tells operators that the lane
             is at a limit. The queue's server writes that key.
+        dormant: loaded chunks whose records all wait for their keys. They count in ``count``, and
+            move to ``chunks`` when one of them is needed.
     """
 
     source: Source
@@ -144,10 +148,17 @@ class Lane:
     delayed: Delayed = field(default_factory=Delayed)
     contents: dict[int, Content] = field(default_factory=dict)
     is_reported: bool = False
+    dormant: dict[int, list[State]] = field(default_factory=dict)
+
+    def records(self, chunk: int) -> dict[int, Pending]:
+        """Those of a chunk that are not delayed, by offset."""
+        if chunk in self.dormant:
+            loaded = (record_of(self.source, chunk, state) for state in self.dormant.pop(chunk))
+            self.chunks[chunk] = {record.offset: record for record in loaded}
+        return self.chunks.get(chunk) or {}
 
     def find(self, offset: int) -> Pending | None:
-        chunk = self.chunks.get(offset // CHUNK)
-        return None if chunk is None else chunk.get(offset)
+        return self.records(offset // CHUNK).get(offset)
 
     def is_first(self, key_hash: int, offset: int) -> bool:
         """Whether no earlier record of its key has to be finished before this one."""
@@ -198,7 +209,7 @@ class QueueState:
         self._deaths: list[tuple[Pending, str]] = []
 
     def add_lane(self, state: TableState, source: Source) -> Iterator[None]:
-        """Load the keys of a partition. It yields after each chunk, so that other tasks can run.
+        """Load the keys of a partition. It yields between steps, so that other tasks can run.
 
         No other method may be called until it has ended.
         """
@@ -207,41 +218,58 @@ class QueueState:
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
         prefix = f"{keys.PENDING}{source}/"
-        for key, row in rows_in_pages(state, prefix):
-            chunk = keys.number_of(key[len(prefix) :])
-            value = row.value or b""
-            if chunk is not None and key == f"{prefix}{chunk}":
-                self._load_chunk(lane, chunk, value)
+        chunks = (
+            self._load_chunk(lane, chunk, row.value or b"")
+            for key, row in rows_in_pages(state, prefix)
+            if (chunk := keys.number_of(key[len(prefix) :])) is not None
+            if key == f"{prefix}{chunk}"
+        )
+        # A sort of millions of delayed records would be too long a step, so those come one by one.
+        keyed: list[tuple[int, int]] = []
+        while len(keyed) < MAX_PENDING and (some := list(islice(chunks, _LOADED_CHUNKS))):
+            keyed += chain.from_iterable(some)
             yield
+        if lane.order is not None:
+            yield from lane.order.fill(keyed)
+            for further in chunks:
+                for key_hash, offset in further:
+                    lane.order.add(key_hash, offset)
+                yield
         # Only now is it known which record of a key is the first.
-        for chunk in sorted(lane.chunks):
-            for record in lane.chunks[chunk].values():
-                if record.holder:
-                    self._hold(record)
-                elif lane.is_first(record.key_hash, record.offset):
-                    self._offer(lane, record)
-            yield
+        for count, number in enumerate(sorted(lane.dormant), 1):
+            self._resume_chunk(lane, number)
+            if count % _LOADED_CHUNKS == 0:
+                yield
 
-    def _load_chunk(self, lane: Lane, chunk: int, value: bytes) -> None:
-        """Add the states of one key to the lane. Delayed ones stay encoded."""
+    def _resume_chunk(self, lane: Lane, chunk: int) -> None:
+        """Hold or offer the loaded records, except those that wait for their keys."""
+        start, firsts = chunk * CHUNK, {} if lane.order is None else lane.order.first
+        for state in lane.dormant[chunk]:
+            offset = start + state[PLACE]
+            if state[HOLDER]:
+                self._hold(lane.records(chunk)[offset])
+            elif firsts.get(state[KEY_HASH], offset) == offset:
+                self._offer(lane, lane.records(chunk)[offset])
+
+    def _load_chunk(self, lane: Lane, chunk: int, value: bytes) -> list[tuple[int, int]]:
+        """Add the states of one key to the lane. Delayed ones stay encoded. In an ordered queue,
+        returns the hash and the offset of each record with a key."""
         first = chunk * CHUNK
         states = states_in(value)
         # Records from the position on are read again as fresh ones, and must not exist twice.
         if first + CHUNK > lane.position:
             states = [state for state in states if first + state[PLACE] < lane.position]
-        if lane.order is not None:
-            for state in states:
-                if state[KEY_HASH]:
-                    lane.order.add(state[KEY_HASH], first + state[PLACE])
         delayed = [state for state in states if state[DUE_MS] and not state[HOLDER]]
         if delayed:
             # If the key has only delayed states, its value is used without encoding it again.
             are_all_delayed = len(delayed) * STATE_BYTES == len(value)
             lane.delayed.add(chunk, delayed, value if are_all_delayed else encode_states(delayed))
         if len(delayed) < len(states):
-            for state in sorted(states):
-                if state[HOLDER] or not state[DUE_MS]:
-                    self._add(lane, record_of(lane.source, chunk, state))
+            lane.dormant[chunk] = [it for it in sorted(states) if it[HOLDER] or not it[DUE_MS]]
+            lane.count += len(states) - len(delayed)
+        if lane.order is None:
+            return []
+        return [(state[KEY_HASH], first + state[PLACE]) for state in states if state[KEY_HASH]]
 
     @property
     def has_work(self) -> bool:
@@ -320,7 +348,8 @@ class QueueState:
         return False
 
     def _add(self, lane: Lane, record: Pending) -> None:
-        lane.chunks.setdefault(record.offset // CHUNK, {})[record.offset] = record
+        chunk = record.offset // CHUNK
+        lane.chunks.setdefault(chunk, lane.records(chunk))[record.offset] = record
         lane.count += 1
         if record.content is not None:
             self._count_cached(record.size_bytes + _CONTENT_BYTES)
@@ -457,7 +486,7 @@ class QueueState:
         lane, steps = self.lanes[source], _STEPS
         chunks = (range(span.start // CHUNK, (span.stop - 1) // CHUNK + 1) for span in spans)
         for chunk in dict.fromkeys(chain.from_iterable(chunks)):
-            for offset, record in lane.chunks.get(chunk, {}).items():
+            for offset, record in lane.records(chunk).items():
                 if record.content is None and self._cached_bytes < self._cache_limit_bytes():
                     record.content = read(offset)
                     steps -= 1
@@ -508,7 +537,7 @@ class QueueState:
         """Write the keys that have changed since the last call."""
         for lane, number in self._changed_chunks:
             value = lane.delayed.chunks.get(number, b"")
-            if (chunk := lane.chunks.get(number)) is not None:
+            if chunk := lane.records(number):
                 value += encode_chunk(chunk.values())
             changes.write(f"{keys.PENDING}{lane.source}/{number}".encode(), value or None)
         for lane in self._moved:

@@ -5,7 +5,7 @@ limit the work of a single change: none of them sorts or moves all its items.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
 from typing import Final, Generic, TypeVar
 
@@ -48,11 +48,13 @@ class SortedSet(Generic[S]):
     """A sorted list in chunks. So no change moves or sorts all items, which would block the event
     loop of a node with a large table."""
 
-    def __init__(self) -> None:
+    def __init__(self, items: Sequence[S] = ()) -> None:
+        """``items`` are sorted and distinct."""
         self.version = 0
         """Grows with each change."""
-        self._chunks: list[list[S]] = []
-        self._lasts: list[S] = []
+        starts = range(0, len(items), CHUNK_ITEMS)
+        self._chunks: list[list[S]] = [list(items[at : at + CHUNK_ITEMS]) for at in starts]
+        self._lasts: list[S] = [chunk[-1] for chunk in self._chunks]
         """The last item of each chunk."""
 
     def add(self, item: S) -> None:
