@@ -126,6 +126,8 @@ class CheckedCall:
             stop_observing()
             if timer is not None:
                 timer.cancel()
+            # The closures form a cycle, which would keep the task and its result.
+            task = None
 
     async def run_audited(self, request: Any, serving: Awaitable[T]) -> T:
         """Return the result of ``serving``, and write its outcome to the audit log."""

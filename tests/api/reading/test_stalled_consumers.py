@@ -1,6 +1,8 @@
 """Consumers that do not read take a bounded part of a node's memory, and stop no others."""
 
 import asyncio
+import gc
+import weakref
 from contextlib import aclosing
 
 import pytest
@@ -176,6 +178,22 @@ async def test_a_full_budget_delays_only_replays_and_they_get_heartbeats(cluster
         assert (await anext(responses)).next_offset == 0
         asyncio.get_running_loop().call_later(1, others.release)
         assert values_of(await anext(responses)) == VALUES[:1]
+
+
+async def test_the_task_of_a_finished_fetch_is_freed_without_a_garbage_collection(cluster, memory):
+    """For a node's own clients, its result is the response."""
+    request = pb.FetchRequest(topic="t", start={"offset": 0}).SerializeToString()
+    gc.disable()
+    try:
+        task = asyncio.create_task(
+            cluster.services.methods[LOG + "Fetch"].unary(request, LOCAL_CALLER)
+        )
+        await task
+        task = weakref.ref(task)
+        await settle()
+        assert task() is None
+    finally:
+        gc.enable()
 
 
 async def test_a_wait_for_records_holds_no_memory(cluster, memory):
