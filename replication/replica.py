@@ -84,7 +84,7 @@ class NodeTimers(Protocol):
 
     def has_contact(self, node: NodeId) -> bool: ...
 
-    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool: ...
+    def loading_on(self, node: NodeId) -> frozenset[RaftGroupId]: ...
 
     def last_contact_at(self, node: NodeId | None) -> float | None: ...
 
@@ -364,7 +364,11 @@ class Replica:
     def is_loading_on(self, peer: NodeId) -> bool:
         """Whether ``peer`` has last reported that its replica is loading. Releases before 0.7
         never do."""
-        return self._timers.is_loading(peer, self.group)
+        return self.group in self._timers.loading_on(peer)
+
+    def is_busy(self, peer: NodeId) -> bool:
+        """Whether any replica on ``peer`` is loading. That takes much of its process's time."""
+        return bool(self._timers.loading_on(peer))
 
     def loading_peers(self) -> list[NodeId]:
         return [peer for peer in self.core.members.all_nodes if self.is_loading_on(peer)]
@@ -462,7 +466,9 @@ class Replica:
         """Change the configuration of the group. Raises as :meth:`propose`, and InvalidArgument."""
         self._check_accepts(uses_reserve=True)
         if self.core.leadership is not None:  # the change may make it choose a successor
-            self.core.leadership.note_loading(self.loading_peers())
+            busy = list(filter(self.is_busy, members.voters))
+            has_choice = any(self.answers(voter) for voter in members.voters if voter not in busy)
+            self.core.leadership.note_loading(busy if has_choice else self.loading_peers())
         return self._append(members)
 
     propose_members = change_members

@@ -164,10 +164,10 @@ class QuiescenceProtocol:
         """Whether quiesced groups can replicate between this node and ``node``."""
         return self._replicates and self._peer(node).replicates
 
-    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool:
-        """Whether the newest heartbeat of ``node`` lists its replica of ``group`` as loading."""
+    def loading_on(self, node: NodeId) -> frozenset[RaftGroupId]:
+        """The replicas that the newest heartbeat of ``node`` lists as loading."""
         peer = self._peers.get(node)
-        return peer is not None and group in peer.loading
+        return frozenset() if peer is None else peer.loading
 
     def nodes_in_contact(self) -> list[NodeId]:
         return [node for node, peer in self._peers.items() if peer.has_contact]

@@ -177,9 +177,9 @@ class Quiescer:
         """Whether a heartbeat of ``node`` has arrived within an election timeout."""
         return self._protocol.has_contact(node)
 
-    def is_loading(self, node: NodeId, group: RaftGroupId) -> bool:
-        """Whether ``node`` has last reported that its replica of ``group`` is loading."""
-        return self._protocol.is_loading(node, group)
+    def loading_on(self, node: NodeId) -> frozenset[RaftGroupId]:
+        """The replicas that ``node`` has last reported as loading."""
+        return self._protocol.loading_on(node)
 
     def contact_since(self, node: NodeId) -> float | None:
         """Since when heartbeats of ``node`` have arrived without a timeout; None: they do not."""

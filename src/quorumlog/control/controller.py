@@ -486,7 +486,7 @@ class Controller:
         )
 
     def _cannot_serve(self, group: RaftGroupId, node: NodeId) -> bool:
-        return self._host.replicas[group].is_loading_on(node) or self._holders.is_unfit(group, node)
+        return self._host.replicas[group].is_busy(node) or self._holders.is_unfit(group, node)
 
     @cached_property
     def balance(self) -> "BalanceReconciler":

@@ -163,6 +163,19 @@ async def test_a_removed_leader_chooses_a_ready_successor(cluster, client, loadi
     assert grown.leader == ready
 
 
+@on_nodes(4)
+async def test_a_node_that_is_loading_gets_no_other_leaderships_unasked(cluster, client):
+    grown = await Grown.on(cluster, client, "table", ["n1", "n2", "n4"])
+    await grown.restart_loading("n4")
+    others = [name for name in ("n1", "n2", "n3") if name != (await cluster.led()).node_id]
+    await cluster.move("n4", *others)
+    await asyncio.sleep(LONG_S)
+    assert cluster.partition.replicas[0] == "n4"
+    assert cluster.replica(cluster.nodes["n4"], cluster.group).core.led_term is None
+    grown.finish("n4")
+    await cluster.until(lambda: cluster.leader(cluster.group) is cluster.nodes["n4"])
+
+
 @on_nodes(3)
 async def test_elections_prefer_a_ready_replica(cluster, client):
     grown = await Grown.on(cluster, client, "table")

@@ -115,8 +115,8 @@ class LeaderBalanceReconciler:
         is_unfit: Callable[[RaftGroupId, NodeId], bool] = lambda group, node: False,
     ) -> None:
         """``is_unreachable`` tells whether the other nodes cannot reach a node. Such a node gets no
-        leaderships. ``is_unfit`` tells whether a node could not serve a partition, because its
-        replica is loading or it cannot read the objects."""
+        leaderships. ``is_unfit`` tells whether a node should not lead a partition, because it
+        is loading replicas or cannot read the objects."""
         self._is_unfit = is_unfit
         self._node_id = node_id
         self._host = host
