@@ -138,7 +138,8 @@ def measure_memory(directory: Path, scale: Scale) -> Report:
     records = scale.count(RECORDS, work.BATCH_RECORDS)
     with filled_node(directory / "calm", records) as (node, target):
         calm = asyncio.run(beside_crowd(node, target, 0, duration_s / 4))
-        cores = asyncio.run(idle_cores(node, target, members, duration_s / 5))
+    with filled_node(directory / "idle", work.BATCH_RECORDS) as (node, target):
+        cores = asyncio.run(idle_cores(node, target, members, duration_s / 4))
     with filled_node(directory / "crowded", records) as (node, target):
         crowded = asyncio.run(beside_crowd(node, target, readers, duration_s))
     producers = scale.count(PRODUCERS)
