@@ -24,7 +24,7 @@ from quorumlog.http import events, limits, reading
 from quorumlog.http.routes import ROUTES, reads
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import Draft, join_batches
-from quorumlog.net.http_server.capacity import Memory
+from quorumlog.net.http_server.connection import Connection
 from quorumlog.runtime.scheduler import Scheduler
 from support.compacted_batches import compacted
 from support.http_calls import Api
@@ -702,13 +702,13 @@ async def test_a_deletion_creates_no_table(api, name):
 async def test_a_large_response_waits_for_memory(api, client, name, monkeypatch):
     """Otherwise callers that do not read could hold a value each, beyond the limit."""
 
-    async def counted(self, holder, size_bytes):
+    async def counted(self, size_bytes):
         reserved.append(size_bytes)
-        await reserve(self, holder, size_bytes)
+        await reserve(self, size_bytes)
 
     await client.table(name).put("a", b"")
-    reserve = Memory.reserve
-    monkeypatch.setattr(Memory, "reserve", counted)
+    reserve = Connection.reserve
+    monkeypatch.setattr(Connection, "reserve", counted)
     for line in (f"GET /tables/{name}/keys/a", f"GET /topics/{name}"):
         reserved = []
         await api(line)
