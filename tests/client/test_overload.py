@@ -10,6 +10,7 @@ from quorumlog import OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol._pb import table_pb2
@@ -189,3 +190,21 @@ async def test_calls_that_wait_in_an_outage_name_it_and_end_in_time(cluster, cli
         calls = (table.get_many(["k"]) for _ in range(100))
         assert await outcomes_of(calls) == {Unavailable: 100}
         assert now_s() - start_s < 3.5
+
+
+@on_nodes(3)
+async def test_a_node_that_answers_probes_late_gets_few_questions(
+    cluster, client, core, monkeypatch
+):
+    table, probe, probes = await table_of(client), Routes.probe, []
+
+    async def late_probe(*arguments):
+        probes.append(now_s())
+        await asyncio.sleep(1)
+        return await probe(*arguments)
+
+    monkeypatch.setattr(Routes, "probe", late_probe)
+    core.cost_s = 2
+    for _ in range(10):
+        await table.get("k")
+    assert 0 < len(probes) <= 4

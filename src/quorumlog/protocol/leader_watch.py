@@ -39,6 +39,11 @@ _QUICK_INQUIRIES: Final = 10
 """While a probe is unanswered, a wait gets an inquiry at each tick, up to this number. That covers
 several elections. Further ones follow as for an overdue response."""
 
+_MAX_PATIENCE_TICKS: Final = 12
+_PATIENT_S: Final = 5.0
+"""A suspect that answers after all is probably overloaded, and the questions of its many clients
+would add to that. So for this time, they wait longer: by twice its delay, up to that limit."""
+
 _AVOID_S: Final = 10.0
 """For this time a silent node is the last choice, unless it responds."""
 
@@ -84,6 +89,9 @@ class _Node:
         self.ticks_since_inquiry = _OVERDUE_TICKS
         self.owes_answer = False
         """Nothing has arrived since the last probe was sent."""
+        self.owed_ticks = 0
+        self._patience_ticks = 0
+        self._patient_until_s = 0.0
         self.is_cut_off = False
         self.avoided_until_s = 0.0
         self.needs_topic = False
@@ -92,14 +100,23 @@ class _Node:
         self.inquiry: asyncio.Task[None] | None = None
         self.inquiries = 0
 
+    @property
+    def patience_ticks(self) -> int:
+        return self._patience_ticks if client_time_s() < self._patient_until_s else 0
+
     def heard(self) -> None:
-        self.quiet_ticks = 0
+        if self.owed_ticks:
+            wanted = max(2 * self.owed_ticks, self.patience_ticks)
+            self._patience_ticks = min(wanted, _MAX_PATIENCE_TICKS)
+            self._patient_until_s = client_time_s() + _PATIENT_S
+        self.quiet_ticks = self.owed_ticks = 0
         self.owes_answer = False
         self.avoided_until_s = 0.0
 
     def remove(self, wait: "Wait") -> None:
         self.waits.pop(wait, None)
         if not self.waits:
+            self.owed_ticks = 0
             for task in (self.probe, self.inquiry):
                 if task is not None:
                     task.cancel()
@@ -224,7 +241,7 @@ class LeaderWatch:
     def _probe_if_due(self, address: str, node: _Node) -> None:
         node.quiet_ticks += 1
         node.ticks_since_probe += 1
-        is_needed = node.quiet_ticks >= _QUIET_TICKS or node.is_cut_off
+        is_needed = node.quiet_ticks >= _QUIET_TICKS + node.patience_ticks or node.is_cut_off
         if is_needed and node.ticks_since_probe >= _PROBE_TICKS and _has_ended(node.probe):
             node.ticks_since_probe = 0
             node.owes_answer = True
@@ -245,12 +262,13 @@ class LeaderWatch:
 
     def _inquire_if_due(self, address: str, node: _Node) -> None:
         node.ticks_since_inquiry += 1
+        node.owed_ticks += node.owes_answer
         for wait in node.waits:
             wait.ticks += 1
         is_suspect = node.owes_answer or node.is_cut_off
         waits = [wait for wait in node.waits if is_suspect or wait.is_overdue]
         is_urgent = node.owes_answer and any(wait.inquiries < _QUICK_INQUIRIES for wait in waits)
-        is_due = is_urgent or node.ticks_since_inquiry >= _OVERDUE_TICKS
+        is_due = is_urgent or node.ticks_since_inquiry >= _OVERDUE_TICKS + node.patience_ticks
         if waits and is_due and _has_ended(node.inquiry):
             node.ticks_since_inquiry = 0
             node.inquiries += 1
