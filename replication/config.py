@@ -92,14 +92,14 @@ class ReplicationConfig:
 
     journal: JournalConfig = field(default_factory=JournalConfig, kw_only=True)
 
-    small_backlog: int = field(default=100, kw_only=True)
-    """A replica whose states lack at most this many committed batches or records is ready to lead.
-
-    Smaller: transfers wait for states that a new leader would load within milliseconds."""
     is_alone: bool = field(default=False, kw_only=True)
     """The node has no network. A group of which it is the only member elects it when it opens."""
     is_read_only: bool = field(default=False, kw_only=True)
     """Leaders refuse all proposals."""
+    small_backlog: int = field(default=100, kw_only=True)
+    """A replica whose states lack at most this many committed batches or records is ready to lead.
+
+    Smaller: transfers wait for states that a new leader would load within milliseconds."""
 
     sleep_after_s: InitVar[float | None] = None
     """The name of ``quiesce_after_s`` in release 0.1."""

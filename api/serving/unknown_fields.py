@@ -13,7 +13,6 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog.api.serving.wire_fields import fields_in
 from quorumlog.errors import NodeTooOld
 
 M = TypeVar("M")
@@ -63,6 +62,8 @@ def _check(encoded: bytes, kind: Any, most_fields: int, node: str) -> bool:
     """Look at each field of ``encoded``, and of the messages in it. ``kind`` is the descriptor of
     the request. Raises NodeTooOld at an unknown field that is no hint. Returns False if it has
     given up after ``most_fields`` fields."""
+    from quorumlog.api.serving.wire_fields import fields_in
+
     messages = [(kind, 0, len(encoded))]
     while messages:
         kind, begin, end = messages.pop()

@@ -8,7 +8,6 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.api.serving.wire_fields import fields_in
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_REQUESTS
@@ -56,6 +55,8 @@ def _more_in(encoded: bytes, at: int, end: int, most_fields: int) -> list[tuple[
     Raises:
         InvalidArgument: there are more than ``most_fields`` fields, or the message is malformed.
     """
+    from quorumlog.api.serving.wire_fields import fields_in
+
     found: list[tuple[int, int]] = []
     for count, (number, content) in enumerate(fields_in(encoded, at, end)):
         if count == most_fields:

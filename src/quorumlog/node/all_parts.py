@@ -26,6 +26,7 @@ import quorumlog.api.reading.selection_stream
 import quorumlog.api.reading.tail_readings
 import quorumlog.api.reading.tail_stream
 import quorumlog.api.records_service
+import quorumlog.api.serving.wire_fields
 import quorumlog.api.writing.produce_stream
 import quorumlog.broker.backups.object_reading
 import quorumlog.broker.backups.reading
@@ -35,6 +36,7 @@ import quorumlog.broker.table_deletion
 import quorumlog.cleaning.aborted
 import quorumlog.cleaning.producer_memory
 import quorumlog.client.consuming.offset_lists
+import quorumlog.client.routing.kept_streams
 import quorumlog.control.leaders.drain
 import quorumlog.control.placement.balance
 import quorumlog.control.placement.growth

@@ -12,7 +12,6 @@ from quorumlog.client.admin.cluster import AdminClient
 from quorumlog.client.arguments import checks_arguments, count_of
 from quorumlog.client.transport import QUOTAS_SERVICE
 from quorumlog.errors import NotFound
-from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.quotas import LOWEST, check_limits
 from quorumlog.types import subclassable
@@ -100,6 +99,8 @@ class QuotaClient(AdminClient):
             subject: ``principal:NAME``, ``prefix:TEXT`` for the topics, tables and groups whose
                 names begin with it, or ``principal:*`` for the default of each principal.
         """
+        from quorumlog.protocol._pb import quotas_pb2 as pb
+
         given = {
             "stored_bytes": stored_bytes,
             "partitions": partitions,
@@ -117,6 +118,8 @@ class QuotaClient(AdminClient):
 
     async def delete_quota(self, subject: str) -> None:
         """Delete a quota. Raises NotFound."""
+        from quorumlog.protocol._pb import quotas_pb2 as pb
+
         request = pb.DeleteQuotaRequest(subject=subject)
         timeout_s = self._request_timeout_s
         # The call is repeated after a lost response. `doubt` tells whether that may have happened.
@@ -130,6 +133,8 @@ class QuotaClient(AdminClient):
 
     async def list_quotas(self) -> list[QuotaInfo]:
         """Return all quotas with their use, and up to 1000 principals that use the default."""
+        from quorumlog.protocol._pb import quotas_pb2 as pb
+
         response = await self._nodes.call(
             QUOTAS_SERVICE + "ListQuotas",
             pb.ListQuotasRequest(),
@@ -152,6 +157,8 @@ class QuotaClient(AdminClient):
             limit: at most 10,000. With 0, this only counts, which needs ``describe`` on
                 ``cluster`` instead of ``manage``.
         """
+        from quorumlog.protocol._pb import quotas_pb2 as pb
+
         response = await self._nodes.call(
             QUOTAS_SERVICE + "ListClients",
             pb.ListClientsRequest(limit=count_of(limit, "limit"), principal=principal),

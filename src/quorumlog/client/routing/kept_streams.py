@@ -55,7 +55,9 @@ class KeptStreams:
     async def call(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
-        """As :meth:`Connection.unary`, for one of ``STREAMS``."""
+        """As :meth:`Connection.unary`, which serves the methods without a stream."""
+        if method not in STREAMS:
+            return await self._connection.unary(method, request, response_type, timeout_s)
         is_renewal = method == _WRITE and _renews(request)
         kept = self._idle[_RENEWALS if is_renewal else method]
         idle = kept or self._idle[method]

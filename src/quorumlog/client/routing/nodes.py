@@ -12,7 +12,6 @@ from google.protobuf.message import Message
 
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
-from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
 from quorumlog.client.transport import (
@@ -42,6 +41,7 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
 
 if TYPE_CHECKING:
+    from quorumlog.client.routing.kept_streams import KeptStreams
     from quorumlog.client.routing.one_cluster import OneCluster
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
@@ -118,8 +118,7 @@ class Nodes:
         self._connect_timeout_s = connect_timeout_s
         self._connections: dict[str, Connection] = {}
         self._streams: dict[str, KeptStreams] = {}
-        self._kept_methods = () if isinstance(connector, AddressedConnector) else STREAMS
-        """Without gRPC, a call costs less than a message on a stream."""
+        """Empty without gRPC, where a call costs less than a message on a stream."""
         self._addresses: dict[str, str] = {}
         self._preferred: str | None = None
         """The node that has responded last."""
@@ -195,7 +194,10 @@ class Nodes:
         connection = self._connections.get(address)
         if connection is None:
             connection = self._connections[address] = self._connect(address)
-            self._streams[address] = KeptStreams(connection)
+            if not isinstance(self._connector, AddressedConnector):
+                from quorumlog.client.routing.kept_streams import KeptStreams
+
+                self._streams[address] = KeptStreams(connection)
         return connection
 
     def _connect(self, address: str) -> Connection:
@@ -250,7 +252,8 @@ class Nodes:
         began_s = perf_counter()
         try:
             connection = self.connection(address)
-            call = self._streams[address].call if method in self._kept_methods else connection.unary
+            streams = self._streams.get(address)
+            call = connection.unary if streams is None else streams.call
             response = await call(method, request, response_type, timeout_s)
         except QuorumlogError as error:
             self.advised(error, getattr(request, "topic", ""))
