@@ -47,7 +47,7 @@ class Proposals:
         size_bytes = header.size_bytes
         self.waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
-        self._of_node.used_bytes += size_bytes
+        self._of_node.count(size_bytes)
         return outcome
 
     def follow(self, index: int) -> "asyncio.Future[Any] | None":
@@ -77,7 +77,7 @@ class Proposals:
         while waiting and waiting[0][0] <= header.index:
             index, term, size_bytes, outcome = waiting.popleft()
             self.pending_bytes -= size_bytes
-            self._of_node.used_bytes -= size_bytes
+            self._of_node.count(-size_bytes)
             if outcome.done():
                 continue
             if index == header.index and term == header.term:
@@ -89,7 +89,7 @@ class Proposals:
     def fail(self, error: Exception) -> None:
         """Fail all proposals, because their outcome will not be known here."""
         waiting, self.waiting = self.waiting, deque()
-        self._of_node.used_bytes -= self.pending_bytes
+        self._of_node.count(-self.pending_bytes)
         self.pending_bytes = 0
         for *_, outcome in waiting:
             if not outcome.done():

@@ -121,7 +121,7 @@ class PeerLink:
 
     def _count(self, added_bytes: int) -> None:
         self._queued_bytes += added_bytes
-        self._queues.used_bytes += added_bytes
+        self._queues.count(added_bytes)
 
     def _send_queued(self) -> None:
         """Send the queued messages in one frame. The task is woken only for what has to wait."""

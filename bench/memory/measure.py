@@ -78,6 +78,7 @@ async def _running(readers: Sequence[Reader]) -> AsyncIterator[None]:
         yield
         for task in tasks:
             task.cancel()
+    await asyncio.sleep(1)  # gRPC completes the cancelled calls, which needs this loop
 
 
 async def beside_crowd(

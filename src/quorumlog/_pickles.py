@@ -45,6 +45,7 @@ ADDED_FIELDS: Final = {
         "state_batch_bytes state_offset_bytes reserve_bytes clock_interval_s clock_tolerance_s "
         "idle_after_s",
         "is_alone is_read_only",
+        "small_backlog",
         "journal",
     ],
     "RestoredNode": ["is_consistent notes", "left_out needed_folders", "expired"],

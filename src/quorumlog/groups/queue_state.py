@@ -521,7 +521,7 @@ class QueueState:
 
     def close(self) -> None:
         """Leave the budget of the node. A call that is still running may use the state."""
-        self._caches.used_bytes -= self._cached_bytes
+        self._caches.count(-self._cached_bytes)
         self._caches = Account(0)
 
     def _cache_limit_bytes(self) -> int:
@@ -529,7 +529,7 @@ class QueueState:
 
     def _count_cached(self, added_bytes: int) -> None:
         self._cached_bytes += added_bytes
-        self._caches.used_bytes += added_bytes
+        self._caches.count(added_bytes)
 
     # -- keys ----------------------------------------------------------------------------------
 

@@ -171,3 +171,7 @@ class Account:
     @property
     def free_bytes(self) -> int:
         return self.limit_bytes - self.used_bytes
+
+    def count(self, added_bytes: int) -> None:
+        """Negative for bytes that are freed."""
+        self.used_bytes += added_bytes
