@@ -45,8 +45,8 @@ ADDED_FIELDS: Final = {
         "state_batch_bytes state_offset_bytes reserve_bytes clock_interval_s clock_tolerance_s "
         "idle_after_s",
         "is_alone is_read_only",
-        "small_backlog",
         "journal",
+        "small_backlog",
     ],
     "RestoredNode": ["is_consistent notes", "left_out needed_folders", "expired"],
     "StopInfo": ["actions"],
