@@ -30,4 +30,6 @@ async def one_by_one(
             response = await method(request, caller)
         finally:
             durations.observe(perf_counter() - arrived_s)
+        del request
         yield response
+        del response  # the stream may stay idle

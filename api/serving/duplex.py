@@ -81,7 +81,9 @@ class Duplex(Generic[Request]):
             request = self._decode(encoded)
             if self._take_turn is not None:
                 await self._take_turn(request, len(encoded))
+            del encoded
             yield request
+            del request  # the stream may stay idle
 
     async def deliver(self, handler: Callable[[Request], Pause | None]) -> None:
         """Call ``handler`` with each request, perhaps outside of any task, and return after the

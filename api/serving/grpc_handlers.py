@@ -88,6 +88,7 @@ def handler_of(
         try:
             return await method.unary(encoded, _begin_call(context, method, sockets))
         except QuorumlogError as error:
+            del encoded  # see `abort`
             await abort(context, error, path)
 
     # Not a generator: gRPC would not close it when the caller has gone.
@@ -116,7 +117,14 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     if isinstance(error, OffsetOutOfRange) and method.startswith("/log.v1."):
         # `log.v1` is the API of proglog, which a node also serves. Its clients show this text.
         localized = f"The requested offset is outside the log's range: {error.offset}"
-    await context.abort(*status_of(error, localized))
+    status = status_of(error, localized)
+    # gRPC's exception is in a reference cycle, and refers to this one. Their frames would keep each
+    # refused request until a full garbage collection.
+    cause: BaseException | None = error
+    while cause is not None and cause.__traceback__ is not None:
+        cause.__traceback__ = None
+        cause = cause.__cause__ or cause.__context__
+    await context.abort(*status)
 
 
 def _writer_of(context: Any) -> Callable[[bytes], Awaitable[None]]:

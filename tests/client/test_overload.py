@@ -17,6 +17,7 @@ from quorumlog.protocol._pb import table_pb2
 from quorumlog.protocol.table_limits import keeps_leases
 from quorumlog.runtime.admission import AdmissionControl
 from sim.process import Process
+from support.call_counts import counted_calls
 from support.coordinators import new_client, on_nodes
 
 
@@ -208,3 +209,20 @@ async def test_a_node_that_answers_probes_late_gets_few_questions(
     for _ in range(10):
         await table.get("k")
     assert 0 < len(probes) <= 4
+
+
+@on_nodes(3)
+async def test_a_window_of_large_requests_does_not_grow(cluster, client, core):
+    table, keys = await table_of(client), [f"{number:1000}" for number in range(600)]
+    core.cost_s = 0.04
+    assert await outcomes_of(table.get_many(keys) for _ in range(30)) == {"ok": 30}
+    assert core.most_open == FOR_PARTITION.initial
+
+
+@on_nodes(3)
+async def test_tasks_that_each_open_a_new_store_or_table_share_their_lookups(cluster, client):
+    loads = [client.event_store("e").load("s") for _ in range(100)]
+    puts = [client.table("kv").put("k", b"v") for _ in range(100)]
+    with counted_calls() as calls:
+        assert await outcomes_of([*loads, *puts]) == {"ok": 200}
+    assert 0 < calls["AdminService.CreateTopic"] + calls["AdminService.DescribeTopic"] < 50

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
     from quorumlog.client.renewer import Renewer
     from quorumlog.client.tables import TableCalls
+    from quorumlog.runtime.call_groups import SharedLookups
 
 
 T = TypeVar("T")
@@ -180,6 +181,12 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     @abstractmethod
     async def _dead_letter_producer(self, topic: str) -> "Producer[bytes]":
         """Return a producer for ``topic``, which this creates unless it exists."""
+
+    @part
+    def _store_lookups(self) -> "SharedLookups[tuple[str, bool], str]":
+        from quorumlog.runtime.call_groups import SharedLookups
+
+        return SharedLookups()
 
     @part
     def _feeds(self) -> "Feeds":

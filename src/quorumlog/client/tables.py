@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from copy import copy
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from quorumlog.client.renewer import Renewals, Renewer
@@ -35,7 +36,7 @@ from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, che
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
-from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.call_groups import CallGroups, SharedLookups
 from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.runtime.tasks import Tasks
 
@@ -71,6 +72,7 @@ class TableCalls:
     def __post_init__(self) -> None:
         self.gets = CallGroups(self._get_all, MAX_OPERATIONS)
         self.writes = SharedWrites(self._write_all, MAX_OPERATIONS)
+        self.creations: SharedLookups[str, object] = SharedLookups()
         self._local: dict[str, str] = {}
         """By table: the replica that has answered the last local read."""
         self._avoided: dict[str, float] = {}
@@ -328,5 +330,5 @@ class ClusterTable:
         except UnknownTopic:
             if self._topic_id:
                 raise
-        await self._calls.create(self.name)
+        await self._calls.creations.run(self.name, partial(self._calls.create, self.name))
         return await call()

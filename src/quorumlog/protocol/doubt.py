@@ -66,15 +66,15 @@ def not_sent(message: str) -> Unavailable:
     return error
 
 
-class _WriteOverloaded(Overloaded, OutcomeUnknown):
+class WriteOverloaded(Overloaded, OutcomeUnknown):
     """The write has had no effect. Programs for release 0.6 catch it as OutcomeUnknown."""
 
 
 def unserved_write(doubtful: str, error: Unavailable) -> QuorumlogError:
-    """The error for a keyed append or a table write that no leader has taken in time. No attempt
+    """The error for an append or a table write that no leader has taken in time. No attempt
     has had an effect, but programs expect OutcomeUnknown, whose message is ``doubtful``."""
     if isinstance(error, Overloaded):
-        refusal = _WriteOverloaded(f"nothing was written: {error}")
+        refusal = WriteOverloaded(f"nothing was written: {error}")
         refusal.is_definite = True
         return refusal
     return OutcomeUnknown(f"{doubtful}: {error}")

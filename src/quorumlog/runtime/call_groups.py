@@ -26,6 +26,8 @@ _CROWDED_WAIT_S: Final = 0.25
 """A target with this many unanswered calls is *crowded*. A further one would only queue, so its
 group grows until it is full or one of them ends, for up to this time."""
 
+_MAX_SHARERS: Final = 1000
+
 MAX_GROUP_BYTES: Final = 1024 * 1024
 
 
@@ -250,3 +252,18 @@ async def _join(
 def _wake(waiter: "asyncio.Future[None] | None") -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(None)
+
+
+class SharedLookups(Generic[K, R]):
+    """Gives concurrent callers with one key the result of one call, which began after they had
+    asked. So thousands of tasks can each open the same store or table."""
+
+    def __init__(self) -> None:
+        self._groups = CallGroups[K, Callable[[], Awaitable[R]], R](_run_first, _MAX_SHARERS)
+
+    def run(self, key: K, call: Callable[[], Awaitable[R]]) -> Awaitable[R]:
+        return self._groups.send(key, call, 0)
+
+
+async def _run_first(key: object, calls: Sequence[Callable[[], Awaitable[R]]]) -> list[R]:
+    return [await calls[0]()] * len(calls)

@@ -249,7 +249,8 @@ class AsyncTopicLog:
         await enter_loop()
         async with self._opening:
             if self._topic_id is None:
-                self._topic_id = await self._find_or_create()
+                key = self._topic, self._may_create
+                self._topic_id = await self._client._store_lookups.run(key, self._find_or_create)
             return self._topic_id
 
     async def _find_or_create(self) -> str:

@@ -27,7 +27,7 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_parts
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.doubt import Doubt, unserved_write
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import RecordLike
 
@@ -158,11 +158,8 @@ class ConditionalAppends:
                 "may be among them"
             ) from error
         except Unavailable as error:
-            # Also without doubt: programs expect this type when no leader answers in time.
             state.identity = None
-            raise OutcomeUnknown(
-                f"the records may or may not have been appended: {error}"
-            ) from error
+            raise unserved_write("the records may or may not have been appended", error) from error
         except BaseException:
             # The outcome is unknown, so another batch must not use this sequence number.
             state.identity = None

@@ -14,6 +14,8 @@ from quorumlog.protocol.doubt import not_sent
 from quorumlog.runtime.waiting_line import WaitingLine
 
 SLOW_S: Final = 0.5
+_MAX_BYTES: Final = 4 * 1024 * 1024
+"""A window grows only until its requests have about this size. A node receives them at once."""
 _LONG_POLL_S: Final = 0.1
 """A call that may wait for news counts for this time. That spreads out the starts of many."""
 WAIT_SHARE: Final = 0.9
@@ -75,6 +77,7 @@ class Slot:
         "_has_left",
         "_is_long_poll",
         "_kind",
+        "_request_bytes",
         "_timeout_s",
         "_timer",
         "_window",
@@ -82,12 +85,18 @@ class Slot:
     )
 
     def __init__(
-        self, windows: CallWindows, kind: Hashable, timeout_s: float, is_long_poll: bool = False
+        self,
+        windows: CallWindows,
+        kind: Hashable,
+        timeout_s: float,
+        is_long_poll: bool = False,
+        request_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self._windows = windows
         self._kind = kind, is_long_poll
         self._timeout_s = timeout_s
         self._is_long_poll = is_long_poll
+        self._request_bytes = request_bytes
         self._has_left = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -165,7 +174,8 @@ class Slot:
     def _leave(self, growth: int) -> None:
         self._has_left = True
         window = self._window
-        if growth < 0 or window.line:  # a window that is not full has not proven its size
+        # A window that is not full has not proven its size.
+        if growth < 0 or (window.line and window.size * self._request_bytes() < _MAX_BYTES):
             window.size = min(window.size + growth, self._windows.sizes.most)
         window.running -= 1
         while window.line and window.running < window.size:

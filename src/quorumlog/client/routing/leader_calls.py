@@ -164,7 +164,8 @@ class LeaderCalls:
         with self._nodes.clock as clock:
             start_s = clock.time() - call.spent_s
             kind = topic, partition, method, lane
-            async with Slot(self._nodes.call_windows, kind, timeout_s - held_s, held_s > 0) as slot:
+            windows, wait_s = self._nodes.call_windows, timeout_s - held_s
+            async with Slot(windows, kind, wait_s, held_s > 0, request.ByteSize) as slot:
                 return await self._call(clock, call, start_s, slot)
 
     async def write(
