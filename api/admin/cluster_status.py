@@ -43,6 +43,9 @@ MAX_PROBLEMS: Final = 5
 TWO_REPLICAS: Final = "TwoReplicas"
 REPLICAS_LOADING: Final = "ReplicasLoading"
 
+_LEAST_LOAD: Final = 10_000
+"""A smaller state loads within a moment of each start, which is no problem."""
+
 _WAIT_FOR_LOADING: Final = (
     "Wait: a replica gets no leadership until it has loaded. If it falls further behind, reduce "
     "the writes to its partition."
@@ -170,6 +173,7 @@ class ReplicationSummary:
             for group, backlogs in states.loading.items()
             for node, backlog in backlogs.items()
             if group == METADATA_GROUP or metadata.group(group) is not None
+            if backlog.error or backlog.total >= _LEAST_LOAD
         )
         for *_, group, node in found[:MAX_PROBLEMS]:
             backlog, partition = states.loading[group][node], metadata.group(group)

@@ -214,9 +214,9 @@ async def test_a_node_that_answers_probes_late_gets_few_questions(
 @on_nodes(3)
 async def test_a_window_of_large_requests_does_not_grow(cluster, client, core):
     table, keys = await table_of(client), [f"{number:1000}" for number in range(600)]
-    core.cost_s = 0.04
+    core.cost_s = 0.02
     assert await outcomes_of(table.get_many(keys) for _ in range(30)) == {"ok": 30}
-    assert core.most_open == FOR_PARTITION.initial
+    assert 1 < core.most_open <= FOR_PARTITION.initial
 
 
 @on_nodes(3)

@@ -278,7 +278,7 @@ class ScannedStore:
     def _check_stream(self, live, stream):
         store, rng, expected = self.store, self._rng, _selected(live, stream=stream)
         loaded = store.load(stream)
-        assert rows_of(loaded.events) == expected, stream
+        assert rows_of(loaded.events) == expected, (stream, {*rows_of(loaded.events)} ^ {*expected})
         assert not expected or loaded.version == expected[-1].version
         start = rng.choice(expected).version if expected else 0
         later = [row for row in expected if row.version >= start]

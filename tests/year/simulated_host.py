@@ -254,7 +254,9 @@ class _Server(server.NodeServer):
         grpc_server = SimpleNamespace(
             add_generic_rpc_handlers=lambda *_: None, add_registered_method_handlers=lambda *_: None
         )
-        super().__init__(SimpleNamespace(port=0, server=grpc_server, start=nothing, stop=nothing))
+        super().__init__(
+            SimpleNamespace(port=0, inner_ports=(), server=grpc_server, start=nothing, stop=nothing)
+        )
         self._address = address
 
     async def start(self, *arguments: Any, **options: Any) -> None:

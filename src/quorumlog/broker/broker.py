@@ -1114,8 +1114,8 @@ class Broker:
         if not replica.may_succeed(chosen):
             # At once, so that the client waits by its retries, and has this reason at its timeout.
             raise Unavailable(
-                f"{self._name_of(chosen)} cannot lead {topic}/{partition} while its replica is "
-                "loading: `quorumlog cluster status` shows how far it is"
+                f"{self._name_of(chosen)} cannot take over the leadership of {topic}/{partition} "
+                "while its replica is loading: `quorumlog cluster status` shows how far it is"
             )
         try:
             async with asyncio.timeout(_TRANSFER_TIMEOUT_S):

@@ -24,6 +24,11 @@ LONG_S = 4
 both_kinds = pytest.mark.parametrize("kind", ["table", "key_index"])
 
 
+@pytest.fixture(autouse=True)
+def small_loads_are_problems(monkeypatch):
+    monkeypatch.setattr("quorumlog.api.admin.cluster_status._LEAST_LOAD", RECORDS)
+
+
 class Grown:
     """The topic ``s``, with more than a small backlog of records."""
 
