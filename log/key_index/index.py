@@ -174,8 +174,8 @@ class KeyIndex:
             # It was deleted since, with all records that are in the index.
             return True
         batch = log.slice(covered.last_index, 1)[0]
-        # Compaction may have replaced the batch by a gap.
-        return batch.header.kind is Kind.GAP or _identity(batch) == covered.identity
+        # A gap that has replaced the batch may not tell, and the index is then built again.
+        return _identity(batch) == covered.identity
 
     def _discard(self, cause: str) -> None:
         """Empty the store, so that ``advance`` builds it again. ``cause`` is logged."""

@@ -7,7 +7,8 @@ import os
 
 import pytest
 
-from support.scanned_stores import WAIT_S
+from quorumlog.eventstore import NewEvent
+from support.scanned_stores import WAIT_S, opened
 from support.store_lives import LIVES
 from support.store_program import use_small_runs
 from support.waiting import wait_for
@@ -73,3 +74,25 @@ def test_indexed_reads_equal_a_scan_after_damage_that_only_a_checksum_shows(tmp_
 def test_indexed_reads_equal_a_scan_through_a_long_life(kind, seed, tmp_path):
     repeats = 2 if kind == "bare" else 1
     live(kind, tmp_path, seed, [*LIVES[kind].STEPS, "convert"] * repeats)
+
+
+def test_an_index_of_another_history_is_not_used_where_compaction_has_left_a_gap(tmp_path):
+    ours, other = tmp_path / "ours", tmp_path / "other"
+    with opened(str(other)) as (store, _):
+        for stream in ("busy", "busy"):
+            store.append(stream, NewEvent("", "paid"))
+        assert list(store.list_streams()) == ["busy"]  # which fills the index
+    with opened(str(ours)) as (store, log):
+        for stream in ("kept", "deleted"):
+            store.append(stream, NewEvent("", "paid"))
+        store.delete("deleted")
+        for _ in range(3):
+            store.append("filler", NewEvent("x" * 16_000, "paid"))
+        log.housekeep()
+        assert next(store.read_all(1)).position > 1
+    for run in ours.glob("*.run"):
+        run.unlink()
+    for run in other.glob("*.run"):
+        run.rename(ours / run.name)
+    with opened(str(ours)) as (store, _):
+        assert [len(store.load(stream).events) for stream in ("busy", "kept")] == [0, 1]
