@@ -397,6 +397,7 @@ def _state_machines(sweep: Sweep, directory: Path) -> None:
 def _nodes(sweep: Sweep, directory: Path) -> None:
     config = sweep(quorumlog.NodeConfig)(
         data_dir=directory / "node",
+        memory_bytes=2**30,
         listen="127.0.0.1:0",
         gossip="127.0.0.1:0",
         bootstrap_expect=1,

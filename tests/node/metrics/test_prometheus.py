@@ -15,8 +15,10 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from quorumlog import AsyncClient, ClientMetrics, UnknownTopic
+from quorumlog.node import memory_total
 from quorumlog.node.metrics.families import CATALOG
 from quorumlog.protocol import wire_errors
+from quorumlog.runtime.budgets import Budgets
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of
 from support.command_line import succeed
@@ -158,7 +160,9 @@ async def prometheus_for(nodes, directory):
 @needs_prometheus
 @pytest.mark.cluster
 @pytest.mark.slow
-async def test_every_query_has_data_from_a_real_cluster(tmp_path):
+async def test_every_query_has_data_from_a_real_cluster(tmp_path, monkeypatch):
+    # Only a node with a process of its own has a memory limit.
+    monkeypatch.setattr(memory_total, "Budgets", lambda total_bytes, _: Budgets(total_bytes, 2**40))
     tls = settings_of(Issuer(tmp_path / "certs").node)
     bucket = tmp_path / "bucket"
     bucket.mkdir()
