@@ -71,7 +71,6 @@ from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     LOSS_STEP,
-    MAX_GROUPED_APPENDS,
     MAX_GROUPED_READS,
     PAGE_BYTES,
     PRESENT,
@@ -107,6 +106,8 @@ _READ_WAIT_S: Final = 0.005
 _FIRST_READS: Final = 16
 """With all reads in one call, the client and the node would wait for each other in turn."""
 _MAX_OLDER_LEADERS: Final = 1000
+_MAX_SHARING_APPENDS: Final = 128
+"""A node accepts more in a call, but checks them in one step. A thousand can cost an election."""
 _MAX_SHARING_RECORDS: Final = 1000
 """An append with more records fills its call, because it would delay the others."""
 
@@ -177,7 +178,7 @@ class KeyedCalls:
         self._routes = routes
         self._request_timeout_s = request_timeout_s
         resuming = Resuming()
-        self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS, resuming)
+        self._appends = SharedWrites(self._append_all, _MAX_SHARING_APPENDS, resuming)
         self._reads = CallGroups(
             self._read_all,
             MAX_GROUPED_READS,
