@@ -47,7 +47,7 @@ the network that is shorter than this time limit never ends one."""
 
 MAX_PENDING_CALLS: Final = 2000
 """gRPC keeps this many new calls that the event loop has not accepted yet, in 13 KiB each. It ends
-further ones with the status CANCELLED, which costs the loop nothing. That is about two seconds of
+further ones with the status CANCELLED, which costs the loop nothing. That is a few seconds of
 work: in a longer queue, most calls would reach the node just before their deadlines."""
 
 _MESSAGES: Final[Options] = (
