@@ -190,6 +190,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
+    from quorumlog.handlers.failures import RetryLater
     from quorumlog.local.connect import connect, connect_async
     from quorumlog.log.backup.left_out import LeftOut
     from quorumlog.log.backup.log_copy import CopiedLog
@@ -385,6 +386,7 @@ __all__ = [
     "RestoreInfo",
     "RestoredNode",
     "Retention",
+    "RetryLater",
     "RevisionCompacted",
     "Rule",
     "RunMetadata",
@@ -528,6 +530,7 @@ _LAZY = {
     "RecordMetadata": "quorumlog.client.models",
     "RecoveryReport": "quorumlog.log.opening.recovery",
     "Reject": "quorumlog.client.groups.jobs",
+    "RetryLater": "quorumlog.handlers.failures",
     "ReplacementInfo": "quorumlog.client.admin.models",
     "ReplicaInfo": "quorumlog.client.models",
     "Replicated": "quorumlog.replicated.replicated",

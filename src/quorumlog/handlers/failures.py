@@ -15,12 +15,33 @@ from quorumlog.errors import (
     UnknownTopic,
     UnreviewedLoss,
 )
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
+from quorumlog.scalars import real_number
 from quorumlog.types import RECORD_ID, SUBJECT
 
 
 class Rejection(Exception):
     """The base class of ``Reject``, which stays in the client because spans name its path."""
+
+
+class RetryLater(Exception):
+    """The exception with which a handler or a codec says that its record is not at fault, as when
+    a database is down. The record is tried again without a limit, and that costs no attempt.
+
+    Args:
+        reason: for the log.
+        delay_s: the time until the next call. None: ``retry_delay_s``, doubled up to 10 s.
+    """
+
+    delay_s: float | None = None
+
+    def __init__(self, reason: object = "", *, delay_s: float | None = None) -> None:
+        super().__init__(reason)
+        if delay_s is not None:
+            # A deadline minus the present time may be negative, which must not fail the record.
+            is_over = (real_number(delay_s) or 0) < 0
+            self.delay_s = 0.0 if is_over else delay_ms("delay_s", delay_s) / 1000
 
 
 def unwrapped(error: BaseException) -> BaseException:
