@@ -233,7 +233,7 @@ class QueueServer:
 
         A record that cannot be read now is postponed, and one that was deleted is finished.
         """
-        response = pb.ReceiveResponse(is_delivered=True)
+        response = pb.ReceiveResponse(is_delivered=True, can_postpone=True)
         reader = Rereader(self._topics)
         removed: list[Pending] = []
         unreadable: list[Pending] = []
@@ -304,8 +304,7 @@ class QueueServer:
         keep_time(changes, due_ms)
         for record in queue.state.delivered(request.lease, request.sequence):
             if (record.source, record.offset) in places:
-                record.due_ms = due_ms
-                queue.state.give_back(record)
+                queue.state.give_back(record, due_ms)
 
     async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
         """Store the outcomes of delivered records, and wait for the commit. Raises LeaseEnded."""
@@ -343,6 +342,8 @@ class QueueServer:
                 raise Unavailable(f"this node does not know partition {settlement.partition} yet")
             outcome, sequence = settlement.outcome, settlement.sequence
             delay_ms = min(settlement.delay_ms, limits.MAX_TTL_MS)
+            # One more millisecond, because the clock is rounded down.
+            due_ms = changes.now_ms + delay_ms + 1 if delay_ms else 0
             reason = _shortened(settlement.reason)
             for offset in settlement.offsets[:]:
                 record = state.lanes[source].find(offset)
@@ -351,15 +352,13 @@ class QueueServer:
                 if outcome == pb.Settlement.ACCEPT:
                     state.accept(record)
                 elif outcome == pb.Settlement.RELEASE:
-                    # One more millisecond, because the clock is rounded down.
-                    due_ms = changes.now_ms + delay_ms + 1 if delay_ms else 0
                     keep_time(changes, due_ms)
                     state.release(record, due_ms, reason or "released at its last attempt")
                 elif outcome == pb.Settlement.REJECT:
                     state.reject(record, reason)
                 else:
-                    # Unlike a release, this does not count as an attempt.
-                    state.give_back(record)
+                    keep_time(changes, due_ms)
+                    state.give_back(record, due_ms)
         # The consumer has given up a `Receive` call without seeing its response. The receipt keeps
         # that call from getting records if it arrives later.
         if abandoned := request.abandoned_sequence:

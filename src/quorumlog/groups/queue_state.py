@@ -448,9 +448,9 @@ class QueueState:
             record.flags, record.due_ms = flags, due_ms
             self._offer_again(record)
 
-    def give_back(self, record: Pending) -> None:
-        """Take back a record whose consumer has not begun the attempt, which so does not count."""
-        record.attempts = max(record.attempts - 1, 0)
+    def give_back(self, record: Pending, due_ms: int = 0) -> None:
+        """As :meth:`release`, but the attempt does not count."""
+        record.attempts, record.due_ms = max(record.attempts - 1, 0), due_ms
         self._offer_again(record)
 
     def _offer_again(self, record: Pending) -> None:

@@ -107,6 +107,21 @@ async def test_unknown_fields_of_a_record_do_not_become_those_of_its_job(cluster
 
 
 @on_nodes(1)
+async def test_a_postponed_job_keeps_its_attempt_its_delay_and_its_place_in_its_key(
+    cluster, client
+):
+    await fill(client, "in", 1)
+    await send(client, "in", [(key, b"") for key in (b"a", b"a", b"b")])
+    async with client.queue("in", "g", ordered=True, max_attempts=1) as queue:
+        await (await queue.get()).retry_later(10)
+    cluster.crash(cluster.nodes["n1"])
+    cluster.restart(cluster.nodes["n1"], 0.1)
+    async with client.queue("in", "g", ordered=True, max_attempts=1) as queue:
+        assert await drain(queue, 5) == [(2, 1)]
+        assert await drain(queue, 7) == [(0, 1), (1, 1)]
+
+
+@on_nodes(1)
 async def test_released_and_scheduled_records_wait_and_hold_up_no_other(cluster, client):
     await fill(client, "in", 1)
     at = datetime.fromtimestamp(SimClock(cluster.loop).wall_ms() / 1000 + 4, UTC)

@@ -13,7 +13,7 @@ from contextvars import copy_context
 from typing import Any, Final, Generic, Self
 
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
-from quorumlog.client.groups.jobs import Delivery, rejected, released
+from quorumlog.client.groups.jobs import Delivery, postponed, rejected, released
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import Closed, QuorumlogError
@@ -54,6 +54,10 @@ class SyncJob(Delivery[V]):
         letter with ``reason``.
         """
         self._settle_and_wait(released(delay_s, reason))
+
+    def retry_later(self, delay_s: float = DEFAULT_RETRY_DELAY_S) -> None:
+        """Deliver the record again after ``delay_s``. This attempt does not count."""
+        self._settle_and_wait(postponed(delay_s))
 
     def reject(self, reason: str) -> None:
         """Make the record a dead letter now. It keeps 500 bytes of ``reason``."""

@@ -17,6 +17,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.codec import Codec
 from quorumlog.errors import AssignmentLost, InvalidArgument
+from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S
 from quorumlog.handlers.failures import Rejection
 from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.protocol import job_headers as headers
@@ -228,6 +229,11 @@ def released(delay_s: float, reason: str) -> Outcome:
     return Outcome(pb.Settlement.RELEASE, headers.delay_ms("delay_s", delay_s), _reason(reason))
 
 
+def postponed(delay_s: float) -> Outcome:
+    """Deliver the job again after ``delay_s``, without counting this attempt."""
+    return Outcome(pb.Settlement.GIVE_BACK, headers.delay_ms("delay_s", delay_s))
+
+
 def rejected(reason: str) -> Outcome:
     return Outcome(pb.Settlement.REJECT, 0, _reason(reason))
 
@@ -263,6 +269,10 @@ class Job(Delivery[V]):
         """Deliver the record again after ``delay_s``. After its last attempt, it becomes a dead
         letter with ``reason``."""
         await self._settle(released(delay_s, reason))
+
+    async def retry_later(self, delay_s: float = DEFAULT_RETRY_DELAY_S) -> None:
+        """Deliver the record again after ``delay_s``. This attempt does not count."""
+        await self._settle(postponed(delay_s))
 
     async def reject(self, reason: str) -> None:
         """Make the record a dead letter now. It keeps 500 bytes of ``reason``."""

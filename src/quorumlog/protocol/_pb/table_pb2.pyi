@@ -479,14 +479,16 @@ class Job(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., headers: _Optional[_Mapping[str, bytes]] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., is_redriven: bool = ..., event_time_ms: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class ReceiveResponse(_message.Message):
-    __slots__ = ("topic_id", "jobs", "is_delivered")
+    __slots__ = ("topic_id", "jobs", "is_delivered", "can_postpone")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
     IS_DELIVERED_FIELD_NUMBER: _ClassVar[int]
+    CAN_POSTPONE_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     jobs: _containers.RepeatedCompositeFieldContainer[Job]
     is_delivered: bool
-    def __init__(self, topic_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., is_delivered: bool = ...) -> None: ...
+    can_postpone: bool
+    def __init__(self, topic_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., is_delivered: bool = ..., can_postpone: bool = ...) -> None: ...
 
 class Settlement(_message.Message):
     __slots__ = ("sequence", "partition", "is_redriven", "offsets", "outcome", "delay_ms", "reason")
