@@ -318,6 +318,22 @@ groups:
           summary: "Queue {{ $labels.group }} has too many unfinished records of {{ $labels.topic }}, and later ones wait."
           description: "See `quorumlog queue describe`, and the limits of queues."
 
+      - alert: QuorumlogGroupOutOfRange
+        expr: max by (job, group, topic) (quorumlog_group_deleted_records) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} has read them."
+          description: "Run the reset that `quorumlog group describe` shows, or delete the group if it is not used."
+
+      - alert: QuorumlogCheckpointOutOfRange
+        expr: max by (job, checkpoint, topic) (quorumlog_checkpoint_deleted_records) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of {{ $labels.topic }} were deleted before checkpoint {{ $labels.checkpoint }} has reached them."
+          description: "Run the commands that `quorumlog checkpoint list` shows, or delete the checkpoint if it is not used."
+
       - alert: QuorumlogMetricsIncomplete
         expr: increase(quorumlog_scrape_failures_total[10m]) > 0
         for: 15m

@@ -43,6 +43,24 @@ def test_a_reset_shows_its_effect_and_changes_nothing_until_it_is_confirmed(cons
     expect(console.figure("Lag in records")).to_have_text("1")
 
 
+def test_a_group_that_retention_has_passed_is_marked_until_its_reset(console, client, name):
+    with client.group_consumer(name, "passed") as consumer:
+        next(consumer)
+        consumer.commit()
+    client.delete_before(name, 0, 3)
+    console.open("groups?filter=passed")
+    expect(console.rows("Groups").filter(has_text="consumer group")).to_contain_text("out of range")
+    console.open("groups/passed")
+    expect(console.text("has lost 2 unread records")).to_be_visible()
+    expect(console.rows("Partitions")).to_contain_text("out of range")
+    assert console.accessibility_violations() == []
+    console.button("Reset…").click()
+    console.button("Preview").click()
+    console.button("Reset 1 partition").click()
+    expect(console.text("has lost")).to_be_hidden()
+    assert position(client, "passed") == 3
+
+
 def test_a_group_with_members_is_not_reset(console, client, name):
     console.open(f"groups/{name}")
     console.button("Reset…").click()

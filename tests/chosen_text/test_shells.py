@@ -58,6 +58,8 @@ def action_for(family, *labels):
 
 ADVICE = {
     "GroupLags": lambda text: action_for(families.LAG_SECONDS, text, "orders"),
+    "GroupOutOfRange": lambda text: action_for(families.GROUP_DELETED, text, "orders"),
+    "CheckpointOutOfRange": lambda text: action_for(families.CHECKPOINT_DELETED, text, "-orders"),
     "CheckpointLags": lambda text: action_for(families.CHECKPOINT_LAG_SECONDS, text, "-orders"),
     "DeadLetters": lambda text: action_for(families.DEAD_LETTERS, text, "-orders"),
     "DeadLetters of a topic": lambda text: action_for(families.DEAD_LETTERS, "-work", text + "."),

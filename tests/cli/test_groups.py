@@ -222,6 +222,34 @@ def test_consume_names_the_partition_whose_records_were_deleted(cli: Cli, client
     assert cli("consume i --group late").out == "3\n"
 
 
+@pytest.mark.parametrize(
+    ("kind", "show"), [("group", "group describe {}"), ("checkpoint", "checkpoint list {}")]
+)
+def test_the_advice_for_deleted_records_moves_only_their_partitions(cli, client, kind, show):
+    name = f"passed-{kind}"
+    consume, show = f"consume {name} --{kind} {name}", show.format(name)
+    fill(client, name, [b"1"], [b"2"], [b"3"])
+    assert sorted(cli(consume).out.split()) == ["1", "2", "3"]
+    with client.producer(name) as producer:
+        for partition in (0, 2):
+            producer.send(b"lost", partition=partition)
+    for partition in (0, 2):
+        client.delete_before(name, partition, 2)
+    assert "offset 1 is out of range" in cli(consume).err
+    for advice in cli(show).out.split("`")[1::2]:
+        assert cli(advice.removeprefix("quorumlog ")).code == 0
+    assert "deleted" not in cli(show).out
+    again = cli(consume)
+    assert (again.code, again.out) == (0, "")
+
+
+def test_consume_does_not_hide_that_all_unread_records_were_deleted(cli: Cli, client: Client):
+    fill(client, "emptied", [b"1", b"2"])
+    assert cli("consume emptied --group emptied --count 1").out == "1\n"
+    client.delete_before("emptied", 0, 2)
+    assert "offset 1 is out of range" in cli("consume emptied --group emptied").err
+
+
 def test_a_group_is_reset_and_deleted_only_without_members(cli: Cli, client: Client) -> None:
     fill(client, "c", [b"1", b"2"], [b"3", b"4"])
     with client.group_consumer("c", "moved", start="latest", instance="one") as consumer:

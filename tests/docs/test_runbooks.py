@@ -341,6 +341,18 @@ def test_objects_are_lost(operator):
         wait_for("its end", lambda: "ObjectsLost" not in problems())
 
 
+def test_retention_has_passed_a_consumer_group(operator):
+    (node,) = operator.cluster(1)
+    consume = "consume", "orders", "--group", "billing", "--count"
+    succeed(operator.servers, *consume, "41")
+    with operator.client() as client:
+        client.delete_before("orders", 0, 60)
+    assert "out of range" in run(operator.servers, *consume, "1").stderr
+    operator.runs(node)
+    operator.runs(node)
+    assert succeed(operator.servers, *consume, "1").startswith("60 ")
+
+
 def test_a_consumer_group_is_stuck(operator):
     (node,) = operator.cluster(1)
     consume = "consume", "orders", "--group", "billing", "--count"

@@ -10,6 +10,7 @@ from quorumlog.errors import UnsafeChange
 from quorumlog.kafka.groups import limits
 from quorumlog.kafka.groups.coordinator import Coordinator
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.node.metrics import problems
 from support.kafka_groups import (
     ORDERS,
     become_member,
@@ -151,6 +152,28 @@ async def test_the_table_refuses_the_commit_of_a_generation_that_it_has_replaced
     await client.table("quorumlog-group.g").put("kafka/generation", b"9")
     assert await commit(wire, 0, 1, member) == Code.ILLEGAL_GENERATION
     assert await committed(wire) == {}
+
+
+async def test_only_a_committed_offset_is_out_of_range(wire, client, monkeypatch):
+    """The first commit of a group also stores a placeholder for partition 0."""
+
+    async def found():
+        status = await client.cluster_status()
+        groups = [each.group for each in status.problems if each.name == "GroupOutOfRange"]
+        return groups, (await client.group("g").describe()).partitions[0].deleted
+
+    monkeypatch.setattr(problems, "RECENT_S", 0)
+    monkeypatch.setattr(problems, "ASKED_REST_FACTOR", 0)
+    await wire.produce("orders", batch_of(b"a", b"b", b"c"))
+    assert await commit(wire, 1, 0) == Code.NONE
+    await client.delete_before("orders", 0, 3)
+    assert await found() == ([], 0)
+    assert await commit(wire, 0, 1) == Code.NONE
+
+    async def is_reported():
+        return await found() == (["g"], 2)
+
+    await until(is_reported)
 
 
 async def test_members_are_forgotten_when_their_lease_ends(wire, client):

@@ -94,6 +94,7 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
                 "limit of unfinished records, so the records from offset "
                 f"{partition.position} on have to wait"
             )
+    _print_out_of_range(info)
     for topic, count in info.dead_letters.items():
         print(f"topic {escaped(topic)}: {plural(count, 'dead letter')}")
     if info.members:
@@ -106,6 +107,25 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
                 for joined in info.members
             ],
         )
+
+
+def _print_out_of_range(info: "GroupInfo") -> None:
+    by_topic: dict[str, dict[int, int]] = {}
+    for each in info.partitions:
+        if each.deleted:
+            by_topic.setdefault(each.topic, {})[each.partition] = each.deleted
+    for topic, deleted in by_topic.items():
+        for partition, count in deleted.items():
+            print(
+                f"{escaped(topic)}/{partition} is out of range: "
+                f"{plural(count, 'unread record')} deleted"
+            )
+        # Without these options, the group would read its other partitions again.
+        options = [word for partition in deleted for word in ("--partition", str(partition))]
+        command = command_line(
+            "quorumlog group reset {} --topic {} --to earliest", info.name, topic, options=options
+        )
+        print(f"to accept the loss, stop the members and run `{command}`")
 
 
 @group.command()

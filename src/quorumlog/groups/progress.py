@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from quorumlog.groups.control import rows_in_pages, rows_of
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.commit_notes import marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -53,7 +54,8 @@ async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
         source = Source.parse(rest)
         offset = keys.number_of(value)
         if source is not None and offset is not None:
-            group.partitions[source] = PartitionProgress(offset, offset)
+            is_committed = not _is_placeholder(state, scope, source)
+            group.partitions[source] = PartitionProgress(offset, offset, is_committed=is_committed)
     async for rest, value in _values(state, keys.REDRIVE):
         # A queue reads its dead letters only up to this offset, not to the end of their topic.
         source = Source.parse(rest)
@@ -73,6 +75,14 @@ async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
                 progress.add_chunk(chunk, value, tokens)
         await defer_if_long(Work.REQUEST)
     return group
+
+
+def _is_placeholder(state: TableState, scope: str, source: Source) -> bool:
+    note = state.rows.get(f"{scope}{note_key(source)}".encode())
+    if note is None or not marks_placeholder(note.value or b""):
+        return False
+    position = state.rows.get(f"{scope}{keys.POSITION}{source}".encode())
+    return position is None or position.revision == note.revision
 
 
 async def _values(state: TableState, prefix: str) -> AsyncIterator[tuple[str, bytes]]:

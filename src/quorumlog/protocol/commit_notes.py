@@ -80,5 +80,11 @@ def decode_note(data: bytes) -> CommitNote | None:
     return note if is_valid else None
 
 
+def marks_placeholder(data: bytes) -> bool:
+    """Whether ``data`` is a note which says that the position of its revision is no commit."""
+    note = decode_note(data)
+    return note is not None and note.offset < 0
+
+
 def _is_between(value: object, lowest: int, highest: int) -> bool:
     return type(value) is int and lowest <= value <= highest

@@ -17,6 +17,7 @@ class PartitionProgress:
         delivered: those of them that a queue consumer has.
         end: for dead letters, the offset up to which they are redriven.
         is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
+        is_committed: ``position`` is stored, and is not the placeholder of a Kafka group.
     """
 
     position: int = 0
@@ -25,6 +26,7 @@ class PartitionProgress:
     delivered: int = 0
     end: int | None = None
     is_blocked: bool = False
+    is_committed: bool = False
 
     def add_chunk(self, chunk: int, value: bytes, members: Container[int | None]) -> None:
         """Count the records of a key ``pending``. ``members`` has the queue consumers' tokens."""
@@ -32,6 +34,11 @@ class PartitionProgress:
             self.oldest = min(self.oldest, chunk * CHUNK + min(states)[PLACE])
             self.pending += len(states)
             self.delivered += sum(each[HOLDER] in members for each in states if each[HOLDER])
+
+    def deleted(self, start: int) -> int:
+        """The offsets that were deleted before a consumer group has read them, if the partition
+        begins at ``start``. Compaction leaves the start where it is, and a redrive skips them."""
+        return max(start - self.position, 0) if self.is_committed and self.end is None else 0
 
     def lag(self, start: int, unread: int) -> int:
         """The records that are not finished, if the partition begins at the offset ``start``, and

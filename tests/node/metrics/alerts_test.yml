@@ -633,6 +633,44 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_group_deleted_records{job="quorumlog",instance="a",group="g",topic="t"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogGroupOutOfRange
+        exp_alerts:
+          - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
+            exp_annotations:
+              summary: "Records of t were deleted before group g has read them."
+              description: "Run the reset that `quorumlog group describe` shows, or delete the group if it is not used."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_group_deleted_records{job="quorumlog",instance="a",group="g",topic="t"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogGroupOutOfRange
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_checkpoint_deleted_records{job="quorumlog",instance="a",checkpoint="g",topic="t"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCheckpointOutOfRange
+        exp_alerts:
+          - exp_labels: {job: quorumlog, checkpoint: g, topic: t, severity: warning}
+            exp_annotations:
+              summary: "Records of t were deleted before checkpoint g has reached them."
+              description: "Run the commands that `quorumlog checkpoint list` shows, or delete the checkpoint if it is not used."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_checkpoint_deleted_records{job="quorumlog",instance="a",checkpoint="g",topic="t"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCheckpointOutOfRange
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_scrape_failures_total{job="quorumlog",instance="a",part="files"}', values: 0+1x60}
     alert_rule_test:
       - eval_time: 30m

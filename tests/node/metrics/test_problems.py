@@ -19,6 +19,7 @@ import pytest
 from quorumlog import AsyncClient, Node, QuorumlogError
 from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
+from quorumlog.eventstore import NewEvent
 from quorumlog.groups import queue_state
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.net.tls import certificates
@@ -183,6 +184,75 @@ async def test_a_group_and_a_checkpoint_that_lag(node, client, clock):
     await client.group("g").delete()
     await client.forget_checkpoint("t", "old reader")
     await expect(client)
+
+
+async def place_readers(client, topic, offset):
+    """The consumer group g, the queue q and the checkpoint c."""
+    for kind, name in (("group", "g"), ("queue", "q")):
+        await client.create_topic(f"quorumlog-{kind}.{name}", config={"table": True})
+        await client.group(name).reset(topic, offset)
+    await client.commit_checkpoint(topic, "c", {0: offset})
+
+
+async def test_a_group_and_a_checkpoint_that_retention_has_passed(node, client):
+    await send(client, 5)
+    await place_readers(client, "t", 1)
+    await client.delete_before("t", 0, 1)
+    await expect(client)
+    await client.delete_before("t", 0, 5)
+    await client.create_topic("busy")
+    async with client.producer("busy") as producer:
+        await producer.send(b"unread")
+    for name in "xyz":  # their lags compete for the three series
+        await client.create_topic(f"quorumlog-group.{name}", config={"table": True})
+        await client.group(name).reset("busy", 0)
+        await client.commit_checkpoint("busy", name, {0: 0})
+    group, checkpoint = await expect(client, "GroupOutOfRange", "CheckpointOutOfRange")
+    assert (group.group, group.topic, checkpoint.group, checkpoint.topic) == ("g", "t", "c", "t")
+    found = await scrape(node)
+    assert found("group_deleted_records") == found("checkpoint_deleted_records") == 4
+    assert (await client.group("q").describe()).partitions[0].deleted == 0
+    await client.group("g").reset("t", "earliest")
+    await client.commit_checkpoint("t", "c", {0: 5})
+    await expect(client)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cleanup", ["compact", "scavenge"])
+async def test_readers_among_compacted_records_are_no_problem(client, cleanup):
+    async def is_cleaned():
+        async with client.consumer("s", follow=False) as consumer:
+            return (await anext(consumer)).offset > 1
+
+    config = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
+    config["key_index"] = cleanup == "scavenge"
+    await client.create_topic("s", cleanup=cleanup, config=config)
+    await place_readers(client, "s", 0)
+    if cleanup == "compact":
+        async with client.producer("s") as producer:
+            await producer.send_many([(b"k", b"v")] * 3)
+    else:
+        async with client.event_store("s") as store:
+            await store.append("k", [NewEvent(1, "t"), NewEvent(2, "t")])
+            await store.delete("k")
+            await store.append("other", NewEvent(3, "t"))
+    await until(is_cleaned, 60)
+    await expect(client)
+    assert (await client.group("g").describe()).partitions[0].deleted == 0
+
+
+@pytest.mark.long
+async def test_readers_out_of_range_keep_no_node_from_stopping(tmp_path):
+    async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
+        await client.create_topic("t", retention_records=1, segment_bytes=1 << 16)
+        await place_readers(client, "t", 0)
+        await send(client, 4, 40_000)
+        await expect(client, "GroupOutOfRange", "CheckpointOutOfRange")
+
+        async def can_stop():
+            return (await client.can_stop(nodes[1].node_id)).can_stop
+
+        await until(can_stop)
 
 
 async def test_checkpoints_have_a_limited_number_of_series_and_take_turns(

@@ -487,7 +487,8 @@ def _end_check(
 
     The consumer's own partitions are not enough: it may get more when another member ends.
     """
-    ends = {at: each.end for at, each in client.offsets(topic).items() if each.start < each.end}
+    # Also an empty partition: its reader raises if the group has not read what it had.
+    ends = {at: each.end for at, each in client.offsets(topic).items() if each.end > 0}
     describe_at_s = 0.0
 
     def is_done() -> bool:

@@ -158,7 +158,7 @@ class Group:
             for first in range(0, len(sources), PARALLEL_CALLS):
                 some = sources[first : first + PARALLEL_CALLS]
                 partitions += await asyncio.gather(
-                    *(self._describe(stored, layout, source, end, bucket) for source in some)
+                    *(self._describe(kind, stored, layout, source, end, bucket) for source in some)
                 )
             if kind == "queue" and end is None:
                 dead_letters[topic] = await self._count_dead_letters(table, topic)
@@ -166,6 +166,7 @@ class Group:
 
     async def _describe(
         self,
+        kind: Kind,
         stored: StoredGroup,
         layout: TopicLayout,
         source: Source,
@@ -180,7 +181,8 @@ class Group:
         offsets, unread = await services.fetches.unread(*place, progress.position, layout.id)
         start = offsets.start
         position = stored.positions.get(source, start)
-        lag = replace(progress, end=end).lag(start, unread.records)
+        progress = replace(progress, end=end)
+        lag = progress.lag(start, unread.records)
         lag_s = 0.0
         if lag:
             with suppress(OffsetOutOfRange):
@@ -201,6 +203,7 @@ class Group:
             progress.delivered,
             waiting,
             is_blocked=is_blocked,
+            deleted=progress.deleted(start) if kind == "consumer" else 0,
         )
 
     async def _append_time_ms(

@@ -39,7 +39,8 @@ class GroupEnds:
             for source in sources_of(topic, layout):
                 place, offsets = TopicPartition(topic, source.partition), found[source.partition]
                 ends._ends[place] = offsets.offset
-                if offsets.log_start_offset < offsets.offset:
+                # Also an empty partition: its reader raises if the group has not read what it had.
+                if offsets.offset > 0:
                     ends.unfinished[place] = source
         ends.without_other_owner = list(ends.unfinished)
         return ends

@@ -53,7 +53,7 @@ from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.commit_notes import decode_note, note_key
+from quorumlog.protocol.commit_notes import decode_note, marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Source
 from quorumlog.types import Start
 
@@ -74,13 +74,11 @@ def position_in(entries: Entries, source: Source) -> int | None:
     group's leader assigns a topic only if it has a position (``joining.py``).
     """
     position = entries.get(position_key(source))
-    stored_note = entries.get(note_key(source))
+    note = entries.get(note_key(source))
     if position is None:
         return None
-    if stored_note is not None and stored_note.revision == position.revision:
-        note = decode_note(stored_note.value)
-        if note is not None and note.offset < 0:
-            return None
+    if note is not None and note.revision == position.revision and marks_placeholder(note.value):
+        return None
     return keys.number_of(position.value)
 
 

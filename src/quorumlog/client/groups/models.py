@@ -48,6 +48,8 @@ class GroupPartition:
             record of their key, or for another attempt.
         is_blocked: the queue has reached a limit of unfinished records. So the records from
             ``position`` on have to wait, even if they are due.
+        deleted: in a consumer group, the number of offsets from ``position`` on that retention or
+            ``delete_before`` has deleted. Unless it is 0, a member raises ``OffsetOutOfRange``.
     """
 
     topic: str
@@ -60,6 +62,7 @@ class GroupPartition:
     delivered: int = 0
     waiting: int = 0
     is_blocked: bool = field(default=False, kw_only=True)
+    deleted: int = field(default=0, kw_only=True)
 
 
 @subclassable

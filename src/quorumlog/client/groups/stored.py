@@ -18,7 +18,7 @@ from quorumlog.client.groups.models import GroupMember
 from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.commit_notes import note_key
+from quorumlog.protocol.commit_notes import marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Member, Owner, Source
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
@@ -61,6 +61,8 @@ class StoredGroup:
         self._chunks: dict[Source, list[int]] = {}
         self._notes: list[Source] = []
         """The partitions with a note of a commit of Kafka's protocol."""
+        self._placeholders: dict[Source, int] = {}
+        """The revisions of the notes which say that their position is no commit."""
 
     @classmethod
     async def read(cls, table: AsyncTable[bytes]) -> Self:
@@ -85,6 +87,7 @@ class StoredGroup:
             progress = self._progress_of(source)
             self.positions[source] = progress.position = number
             progress.oldest = min(progress.oldest, number)
+            progress.is_committed = self._placeholders.get(source) != entry.revision
         elif prefix == keys.REDRIVE and source is not None and number is not None:
             self.redriven[source] = number
         elif prefix == keys.BLOCKED and source is not None:
@@ -114,6 +117,8 @@ class StoredGroup:
             noted = Source.parse(entry.key.removeprefix(keys.KAFKA_COMMIT))
             if noted is not None:
                 self._notes.append(noted)
+                if marks_placeholder(entry.value):
+                    self._placeholders[noted] = entry.revision
         elif entry.key.startswith(keys.KAFKA_PENDING):
             self.has_pending_offsets = True
         elif entry.key == keys.KAFKA_MEMBERS and entry.lease:

@@ -33,6 +33,8 @@ CHECKPOINTS_PER_SCRAPE: Final = 5000
 class _Lag(NamedTuple):
     """How far a checkpoint is behind. The order of the fields makes the greater lag the worse."""
 
+    deleted: int
+    """The offsets between the checkpoint and the start of the partition."""
     seconds: float
     records: int
     labels: Labels
@@ -94,23 +96,26 @@ class CheckpointLagMetrics:
             backlog = backlogs.get((group, offset))
             if backlog is not None:
                 records = backlog.records_from(offset)
-                lags.append(_Lag(backlog.age_ms / 1000, records, (name, topic)))
+                deleted = max(backlog.start - offset, 0)
+                lags.append(_Lag(deleted, backlog.age_ms / 1000, records, (name, topic)))
         return lags
 
     async def _write(self, samples: Samples) -> None:
         """Write a series for each of the ``max_names`` checkpoints with the greatest lag, and one
         for all others together."""
         records = Counter[Labels]()
+        deleted = Counter[Labels]()
         seconds: dict[Labels, float] = {}
         for lags in self._lags.values():
             await defer_if_long(Work.REQUEST)
             for lag in lags:
                 records[lag.labels] += lag.records
+                deleted[lag.labels] += lag.deleted
                 seconds[lag.labels] = max(seconds.get(lag.labels, 0), lag.seconds)
         worst: list[_Lag] = []  # a heap, which gives up its smallest lag when it is too long
         for labels, lag_s in seconds.items():
             await defer_if_long(Work.REQUEST)
-            heapq.heappush(worst, _Lag(lag_s, records[labels], labels))
+            heapq.heappush(worst, _Lag(deleted[labels], lag_s, records[labels], labels))
             if len(worst) > self._max_names:
                 _write_lag(samples, heapq.heappop(worst), (OTHER, OTHER))
         for lag in worst:
@@ -121,4 +126,5 @@ def _write_lag(samples: Samples, lag: _Lag, labels: Labels) -> None:
     """Add ``lag`` to the series with ``labels``: its records are summed, and the greatest age
     counts."""
     samples.add(f.CHECKPOINT_LAG_RECORDS, lag.records, *labels)
+    samples.add(f.CHECKPOINT_DELETED, lag.deleted, *labels)
     samples.raise_to(f.CHECKPOINT_LAG_SECONDS, lag.seconds, *labels)

@@ -518,6 +518,30 @@ def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
 # -- readers -----------------------------------------------------------------------------------
 
 
+def _group_out_of_range(node: NodeFacts) -> Iterator[Finding]:
+    for (group, topic), _ in _above(0, node.metrics, f.GROUP_DELETED):
+        describe = command_line("quorumlog group describe {}", group)
+        yield _of_reader(
+            f"records of {topic} were deleted before group {_shortened(group)} has read them",
+            f"Run the reset that `{describe}` shows, or delete the group if it is not used.",
+            node,
+            group,
+            topic,
+        )
+
+
+def _checkpoint_out_of_range(node: NodeFacts) -> Iterator[Finding]:
+    for (name, topic), _ in _above(0, node.metrics, f.CHECKPOINT_DELETED):
+        listing = command_line("quorumlog checkpoint list {} --name {}", topic, name)
+        yield _of_reader(
+            f"records of {topic} were deleted before checkpoint {name} has reached them",
+            f"Run the commands that `{listing}` shows, or delete the checkpoint if it is not used.",
+            node,
+            name,
+            topic,
+        )
+
+
 def _group_lags(node: NodeFacts) -> Iterator[Finding]:
     for (group, topic), lag_s in _above(_MAX_LAG_S, node.metrics, f.LAG_SECONDS):
         describe = command_line("quorumlog group describe {}", group)
@@ -624,6 +648,8 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),
     "TokensExpire": ("warning", _tokens_expire),
     "BackupTooOld": ("warning", _backup_too_old),
+    "GroupOutOfRange": ("warning", _group_out_of_range),
+    "CheckpointOutOfRange": ("warning", _checkpoint_out_of_range),
     "GroupLags": ("warning", _group_lags),
     "CheckpointLags": ("warning", _checkpoint_lags),
     "DeadLetters": ("warning", _dead_letters),

@@ -357,6 +357,11 @@ LAG_SECONDS = _gauge(
     "Age of the oldest of these records, including delayed records of a queue.",
     *_GROUP,
 )
+GROUP_DELETED = _gauge(
+    "quorumlog_group_deleted_records",
+    "Offsets that were deleted before the consumer group has committed them. They are no lag.",
+    *_GROUP,
+)
 MEMBERS = _gauge(
     "quorumlog_group_members", "Consumers of the group or queue that read the topic.", *_GROUP
 )
@@ -393,6 +398,11 @@ CHECKPOINT_LAG_RECORDS = _gauge(
 )
 CHECKPOINT_LAG_SECONDS = _gauge(
     "quorumlog_checkpoint_lag_seconds", "Age of the oldest of these records.", "checkpoint", "topic"
+)
+CHECKPOINT_DELETED = _gauge(
+    "quorumlog_checkpoint_deleted_records",
+    "Offsets after the checkpoint that were deleted. They are no lag.",
+    *("checkpoint", "topic"),
 )
 
 CATALOG.begin_section("Tables, leases and locks")

@@ -61,6 +61,7 @@ class _Lag:
         delivered, waiting: the unfinished records of a queue that are with a consumer, and that are
             not.
         blocked: the partitions in which a queue hands out no later records.
+        deleted: the offsets that a consumer group can no longer read. A queue skips them.
         unmeasured: the partitions whose leaders have not answered.
     """
 
@@ -75,6 +76,7 @@ class _Lag:
     waiting: int = 0
     blocked: int = 0
     dead_letters: int = 0
+    deleted: int = 0
     unmeasured: int = 0
 
     def add_partition(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
@@ -87,6 +89,8 @@ class _Lag:
         self.waiting += progress.pending - progress.delivered
         # A queue at its limit blocks a partition only if that has further records.
         self.blocked += progress.is_blocked and records > progress.pending
+        if not self.is_queue:
+            self.deleted += progress.deleted(backlog.start)
 
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""
@@ -309,7 +313,8 @@ async def _greatest(samples: Samples, lags: Sequence[_Lag], count: int) -> list[
     worst: list[tuple[tuple[float, ...], _Lag]] = []
     for number, lag in enumerate(lags):
         await defer_if_long(Work.REQUEST)
-        heapq.heappush(worst, ((lag.seconds, lag.records, lag.dead_letters, -number), lag))
+        rank = lag.deleted, lag.seconds, lag.records, lag.dead_letters, -number
+        heapq.heappush(worst, (rank, lag))
         if len(worst) > count:
             _write_lag(samples, heapq.heappop(worst)[1], OTHER, OTHER)
     return [lag for _, lag in worst]
@@ -326,6 +331,7 @@ def _write_lag(samples: Samples, lag: _Lag, *labels: str) -> None:
     samples.raise_to(f.LAG_SECONDS, lag.seconds, *labels)
     samples.add(f.MEMBERS, lag.members, *labels)
     samples.add(f.UNMEASURED, lag.unmeasured)
+    samples.add(f.GROUP_DELETED, lag.deleted, *labels)
     if lag.is_queue:
         samples.add(f.DELIVERED, lag.delivered, *labels)
         samples.add(f.WAITING, lag.waiting, *labels)

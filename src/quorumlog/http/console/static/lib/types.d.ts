@@ -208,6 +208,7 @@ export interface GroupPartition {
   delivered: number;
   waiting: number;
   is_blocked: boolean;
+  deleted: number;
 }
 
 export interface Group extends GroupSummary {

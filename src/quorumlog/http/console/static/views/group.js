@@ -2,14 +2,14 @@
 
 import * as api from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { number } from "../lib/format.js";
+import { number, plural } from "../lib/format.js";
 import { filtered, live } from "../lib/live.js";
 import { link } from "../lib/page.js";
 import { text } from "../lib/payload.js";
 import { allowed, resource } from "../lib/permissions.js";
 import { badge, empty, figures, heading, notice, table, tabs } from "../lib/widgets.js";
 import { deadLettersTab, deadLetterTopic } from "./dead_letters.js";
-import { age, deadLetters, KINDS, oldestS } from "./groups.js";
+import { age, deadLetters, deletedRecords, KINDS, lagCell, oldestS } from "./groups.js";
 import { showReset } from "./reset.js";
 
 /** @import {Page} from "../lib/page.js" */
@@ -110,9 +110,18 @@ function partitionsTab(page, kind) {
     const onclick = () => showReset(signal, group, topicsOf(group), done);
     const reset = mayReset && h("button", { type: "button", onclick }, "Reset…");
     const none = empty("No positions", "The group has not read a partition yet.");
-    return [summary(group), group.partitions.length ? draw(group.partitions, reset) : none];
+    const partitions = group.partitions.length ? draw(group.partitions, reset) : none;
+    return [summary(group), outOfRangeNotice(group), partitions];
   });
   return [outcome, list.element];
+}
+
+/** @param {Group} group */
+function outOfRangeNotice(group) {
+  const deleted = deletedRecords(group);
+  const loss = `The group has lost ${plural(deleted, "unread record")} to retention or a deletion.`;
+  const remedy = "Stop its members, and reset each partition that is out of range to Oldest.";
+  return deleted > 0 && notice("warning", `${loss} ${remedy}`);
 }
 
 /** @param {Group} group */
@@ -135,11 +144,11 @@ function summary(group) {
  * @returns {Column<GroupPartition>[]}
  */
 function partitionColumns(kind, clientOf) {
-  /** @type {(title: string, name: "end" | "lag" | "delivered" | "waiting", optional?: boolean) => Column<GroupPartition>} */
-  const count = (title, name, optional = true) => ({
+  /** @type {(title: string, name: "end" | "delivered" | "waiting") => Column<GroupPartition>} */
+  const count = (title, name) => ({
     title,
     kind: "number",
-    optional,
+    optional: true,
     cell: (row) => number(row[name]),
   });
   /** @param {GroupPartition} row */
@@ -164,7 +173,7 @@ function partitionColumns(kind, clientOf) {
       : [member]),
     { title: "Position", kind: "number", cell: position },
     count("End", "end"),
-    count("Lag", "lag", false),
+    { title: "Lag", kind: "number", cell: (row) => lagCell(row.lag, row.deleted) },
     { title: "Oldest", kind: "number", optional: true, cell: (row) => age(row.lag_s) },
   ];
 }

@@ -25,7 +25,7 @@ const COLUMNS = [
   { title: "Group", kind: "wide", cell: nameCell },
   { title: "Kind", optional: true, cell: (row) => KINDS[row.kind] },
   { ...figure("Members", (group) => number(group.members.length)), optional: true },
-  figure("Lag", (group) => number(group.lag)),
+  figure("Lag", (group) => lagCell(group.lag, deletedRecords(group))),
   { ...figure("Oldest", (group) => age(oldestS(group))), optional: true },
   figure(
     "Dead letters",
@@ -64,6 +64,20 @@ function nameCell(row) {
 /** @param {Group} group */
 export function deadLetters(group) {
   return Object.values(group.dead_letters).reduce((sum, count) => sum + count, 0);
+}
+
+/** @param {Group} group */
+export function deletedRecords(group) {
+  return group.partitions.reduce((sum, each) => sum + each.deleted, 0);
+}
+
+/**
+ * Deleted records are no lag, so the number alone would look healthy.
+ * @param {number} lag
+ * @param {number} deleted
+ */
+export function lagCell(lag, deleted) {
+  return deleted ? [badge("out of range", "warning"), ` ${number(lag)}`] : number(lag);
 }
 
 /** @param {Group} group */

@@ -1,0 +1,96 @@
+"""Retention has passed a reader: no run hides that, and the description of a group shows it."""
+
+import pytest
+
+import quorumlog
+from quorumlog import OffsetOutOfRange
+
+BOUNDED = {
+    "group": lambda client: client.consumer("in", group="g", follow=False),
+    "group of topics": lambda client: client.group_consumer(["idle", "in"], "g", follow=False),
+    "group of a prefix": lambda client: client.group_consumer("i*", "g", follow=False),
+    "checkpoint": lambda client: client.consumer("in", checkpoint="g", follow=False),
+    "checkpoint with an end": lambda client: client.consumer("in", checkpoint="g", end="latest"),
+    "checkpoint of topics": lambda client: client.multi_topic_consumer(
+        ["idle", "in"], checkpoint="g", follow=False
+    ),
+    "checkpoint of a prefix": lambda client: client.multi_topic_consumer(
+        ["i*"], checkpoint="g", follow=False
+    ),
+}
+
+
+@pytest.fixture
+def client():
+    with quorumlog.connect("memory:") as client:
+        client.create_topic("idle")
+        client.create_topic("in", partitions=2)
+        yield client
+
+
+def send(client, count, partition=1):
+    with client.producer("in") as producer:
+        for _ in range(count):
+            producer.send(b"scan", partition=partition)
+
+
+def work(consumer):
+    records = []
+    consumer.work(records.append)
+    return records
+
+
+def run(client, kind="group", read=work):
+    with BOUNDED[kind](client) as consumer:
+        return [record.offset for record in read(consumer)]
+
+
+def deleted(client):
+    return [each.deleted for each in client.group("g").describe().partitions]
+
+
+@pytest.mark.parametrize("read", [work, list])
+@pytest.mark.parametrize("kind", BOUNDED)
+def test_a_bounded_run_raises_although_the_partition_is_empty(client, kind, read):
+    send(client, 1)
+    assert run(client, kind) == [0]
+    send(client, 9)
+    client.delete_before("in", 1, 10)
+    for _ in range(2):
+        with pytest.raises(OffsetOutOfRange, match="partition 1 of 'in': offset 1 "):
+            run(client, kind, read)
+
+
+@pytest.mark.parametrize("kind", BOUNDED)
+def test_a_bounded_run_ends_if_only_read_or_earlier_records_were_deleted(client, kind):
+    send(client, 3)
+    client.delete_before("in", 1, 3)
+    assert run(client, kind) == []
+    send(client, 1)
+    assert run(client, kind) == [3]
+    client.delete_before("in", 1, 4)
+    assert run(client, kind) == []
+
+
+@pytest.mark.parametrize("read", [work, list])
+def test_a_seek_accepts_the_loss_for_later_runs(client, read):
+    run(client)
+    send(client, 10)
+    client.delete_before("in", 1, 10)
+    assert deleted(client) == [0, 10]
+    with client.group_consumer("in", "g", follow=False) as consumer:
+        with pytest.raises(OffsetOutOfRange):
+            read(consumer)
+        consumer.seek("in", 1, "earliest")
+        assert read(consumer) == []
+    assert deleted(client) == [0, 0]
+    assert run(client) == []
+
+
+def test_a_partition_without_a_committed_offset_is_not_out_of_range(client):
+    run(client)
+    client.alter_topic("in", partitions=3)
+    send(client, 3, partition=2)
+    client.delete_before("in", 2, 3)
+    assert deleted(client) == [0, 0, 0]
+    assert run(client) == []
