@@ -86,6 +86,29 @@ def test_a_group_can_continue_after_a_record_that_is_no_event(client):
         assert next(consumer).value.version == 1
 
 
+def test_a_group_without_follow_ends_and_its_next_run_continues(client):
+    store = client.event_store("s", types=types)
+    for events in ([], [Paid(1), Paid(2)], [], [Paid(3)]):
+        for event in events:
+            store.append("a", event)
+        records = []
+        with store.group_consumer("g", follow=False) as consumer:
+            consumer.work(records.append)
+        assert [record.value.data for record in records] == events
+
+
+async def test_a_group_without_follow_leaves_later_events_to_the_next_run():
+    async with (
+        quorumlog.connect_async("memory:") as client,
+        client.event_store("s", types=types) as store,
+    ):
+        await store.append("a", Paid(0))
+        for amount in range(2):
+            async with store.group_consumer("g", follow=False) as consumer:
+                await store.append("a", Paid(amount + 1))
+                assert [record.value.data async for record in consumer] == [Paid(amount)]
+
+
 async def test_a_wrong_key_file_is_refused_before_any_delivery(tmp_path):
     async with quorumlog.connect_async("memory:") as client:
         async with client.event_store("s", subject_keys=tmp_path / "keys") as store:
@@ -118,5 +141,15 @@ def test_the_command_work_hands_out_events(kind, tmp_path):
     ):
         store.append("a", NewEvent([7], "t", subject="ada"))
         line = "work app:handle --topic s --group g --events app:types --subject-keys keys"
+        command = [sys.executable, "-m", "quorumlog", *line.split(), "--server", "file:data"]
+        assert "a 0 [7]" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60)
+
+
+@pytest.mark.slow
+def test_the_command_work_exits_after_the_last_event(tmp_path):
+    (tmp_path / "app.py").write_text(HANDLER.format("def").partition("    os.kill")[0])
+    with quorumlog.connect(f"file:{tmp_path}/data") as client, client.event_store("s") as store:
+        store.append("a", NewEvent([7], "t"))
+        line = "work app:handle --topic s --consumer-group g --events app:types --no-follow"
         command = [sys.executable, "-m", "quorumlog", *line.split(), "--server", "file:data"]
         assert "a 0 [7]" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60)

@@ -263,8 +263,6 @@ def _record_options(options: dict[str, Any]) -> dict[str, Any] | None:
     for name in _UNSUITED[kind]:
         if name in given:
             raise click.UsageError(f"{given[name]} and {given[kind]} exclude each other")
-    if "events" in given and "no_follow" in given:
-        raise click.UsageError("--events and --no-follow exclude each other")
     of_records = {name: options.pop(name) for name in (*_UNSUITED["group"], "checkpoint")}
     consumer_group = options.pop("consumer_group")
     if kind == "group":
@@ -399,11 +397,11 @@ class _Worker:
             return self._queue(client)
         given = self.of_queue
         topic, group, ttl_s = given["topic"], given["group"], given["ttl_s"]
+        reading = {"start": given["start"], "follow": not self.of_records["no_follow"]}
         if self.of_store is not None:
             store = client.event_store(topic, **self.of_store)
-            return store.group_consumer(group, start=given["start"], ttl_s=ttl_s)
-        reading = {name: given[name] for name in ("start", "codec")}
-        reading["follow"] = not self.of_records["no_follow"]
+            return store.group_consumer(group, ttl_s=ttl_s, **reading)
+        reading["codec"] = given["codec"]
         if group is None:
             return client.consumer(topic, checkpoint=self.of_records["checkpoint"], **reading)
         return client.group_consumer(topic, group, ttl_s=ttl_s, **reading)

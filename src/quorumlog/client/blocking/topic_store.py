@@ -78,6 +78,7 @@ class TopicEventStore(EventStore):
         group: str,
         *,
         start: Start = "earliest",
+        follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.SyncGroupConsumer[Event]":
@@ -87,5 +88,10 @@ class TopicEventStore(EventStore):
         ``client.group_consumer``. Close the consumer before the store.
         """
         return self._group_consumer(
-            group, start=start, auto_commit_s=auto_commit_s, ttl_s=ttl_s, codec=self._codec()
+            group,
+            start=start,
+            follow=follow,
+            auto_commit_s=auto_commit_s,
+            ttl_s=ttl_s,
+            codec=self._codec(),
         )

@@ -67,6 +67,7 @@ class AsyncTopicEventStore(AsyncEventStore):
         group: str,
         *,
         start: Start = "earliest",
+        follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.GroupConsumer[Event]":
@@ -76,7 +77,12 @@ class AsyncTopicEventStore(AsyncEventStore):
         ``client.group_consumer``. Close the consumer before the store.
         """
         return self._group_consumer(
-            group, start=start, auto_commit_s=auto_commit_s, ttl_s=ttl_s, codec=self._codec()
+            group,
+            start=start,
+            follow=follow,
+            auto_commit_s=auto_commit_s,
+            ttl_s=ttl_s,
+            codec=self._codec(),
         )
 
     def _codec(self) -> RecordCodec[Event]:
