@@ -233,7 +233,7 @@ async def test_readers_among_compacted_records_are_no_problem(client, cleanup):
             await producer.send_many([(b"k", b"v")] * 3)
     else:
         async with client.event_store("s") as store:
-            await store.append("k", [NewEvent(1, "t"), NewEvent(2, "t")])
+            await store.append("k", NewEvent(1, "t"), NewEvent(2, "t"))
             await store.delete("k")
             await store.append("other", NewEvent(3, "t"))
     await until(is_cleaned, 60)
