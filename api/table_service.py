@@ -489,6 +489,7 @@ class TableService:
             self._send,
             self._relay.fetch,
             self._relay.find_offset,
+            self._relay.first_of_key,
             self._move_shared,
             self._audit_expiry,
             lambda replica: self._transactions().coordinate(replica),

@@ -307,7 +307,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Queue {{ $labels.group }} has dead letters of {{ $labels.topic }}."
+          summary: "Group or queue {{ $labels.group }} has dead letters of {{ $labels.topic }}."
           description: "See `quorumlog dead-letters`, and redrive or delete them."
 
       - alert: QuorumlogQueueBlocked

@@ -6,6 +6,7 @@ from fuzz.target import Target, expect
 from quorumlog.errors import InvalidArgument
 from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol import group_letters as letters
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, encode_chunk, record_of, states_in
 from quorumlog.protocol.transaction_keys import ONGOING, Ending, Entry
@@ -14,7 +15,15 @@ from quorumlog.tables.state import TableState
 from quorumlog.transactions.pending_offsets import PendingCommit, parse_key
 
 _SOURCE: Final = Source("t", 3, 1)
-_VALUES: Final = (Member("@a", ["t"], "ü", 5), Owner(7, 0), QueueSettings(), Death("t", 2, "no"))
+_VALUES: Final = (
+    Member("@a", ["t"], "ü", 5),
+    Owner(7, 0),
+    QueueSettings(),
+    Death("t", 2, "no"),
+    letters.LetterTopic([3], []),
+    letters.Tally(1, 5, 2, [3]),
+    letters.Redrive("d", 4, 0, [1, 2]),
+)
 
 _OF_TRANSACTIONS = (
     Entry(7, 1, 1000, ONGOING, 20, 0, 0, 5, 55, [3, 4], ["g"]),
@@ -29,6 +38,10 @@ def _check_key(data: bytes) -> None:
     if pending is not None:
         source, transaction = pending
         expect(f"{source}{transaction.suffix}" == key, "a pending offset has one key")
+    if tally := letters.parse_tally_key(keys.LETTERS + key):
+        expect(letters.tally_key(*tally) == keys.LETTERS + key, "a tally has one key")
+    if origin := letters.origin_in(keys.REDRIVEN + key):
+        expect(key.startswith(f"{origin}/"), "the redrives of a partition have one prefix")
     seat, numbered = keys.parse_seat_key(keys.SEAT + key), keys.parse_numbered(key, keys.DEAD)
     if seat is not None:
         expect(keys.seat_key(*seat) == keys.SEAT + key, "an assignment has one key")
@@ -46,6 +59,9 @@ def _check_value(data: bytes) -> None:
             keys.decode(Owner, data),
             keys.decode(QueueSettings, data),
             keys.decode(Death, data),
+            keys.decode(letters.LetterTopic, data),
+            keys.decode(letters.Tally, data),
+            keys.decode(letters.Redrive, data),
             keys.decode(Entry, data),
             keys.decode(Ending, data),
             keys.decode(PendingCommit, data),

@@ -8,6 +8,7 @@ kind of reference between logs:
 this batch                                 refers to
 =========================================  ====================================================
 a position of a consumer group or a queue  the partition, up to that offset
+the tally of a group's dead letters        their partition, up to the last of them
 the part of a transaction, in its target   the table that has committed it, up to its revision
 a transaction, in its table                the metadata, which has to know the targets
 the end of a group in the shared table     the group's own table, up to the copy of its keys
@@ -63,6 +64,7 @@ from quorumlog.partition.start_command import StartCommand
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_letters import parse_tally_key, tally_in
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
 from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
 from quorumlog.tables._pb import stored_pb2 as stored
@@ -347,6 +349,16 @@ class History:
                 self._read_move(header, key, row.value or b"")
             elif self._is_group and self._without_scope(key).startswith(_POSITIONS):
                 self._read_position(header, key, keys.number_of(row.value))
+            elif self._is_group and key.startswith(keys.LETTERS.encode()):
+                self._read_tally(header, key, row.value)
+
+    def _read_tally(self, header: BatchHeader, key: bytes, value: bytes | None) -> None:
+        """It precedes the commit of its records, so none is committed without its dead letter."""
+        if parsed := parse_tally_key(key.decode()):
+            _, dead = parsed
+            tally = tally_in(value)
+            partition = self._moment.group_of(dead.number, dead.partition)
+            self._refer(header, key, partition, max(tally.start, tally.end))
 
     def _without_scope(self, key: bytes) -> bytes:
         return key.partition(b"/")[2] if self.is_shared else key

@@ -30,6 +30,7 @@ from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -37,6 +38,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Tasks
+from quorumlog.types import VersionedRecord
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
@@ -201,6 +203,34 @@ class LeaderRelay:
         async def remotely(address: str, limit_s: float) -> int:
             found = await self._calls.call(address, "ListOffsets", request, limit_s)
             return int(found.offset)
+
+        return await self.at_leader(topic, partition, locally, remotely, topic_id)
+
+    async def first_of_key(
+        self, topic: str, partition: int, key: bytes, min_offset: int, topic_id: TopicId
+    ) -> VersionedRecord | None:
+        """The first record of :meth:`Broker.read_key` from ``min_offset`` on, from the leader."""
+        request = pb.ReadKeyRequest(
+            topic=topic,
+            partition=partition,
+            key=key,
+            max_records=1,
+            min_offset=min_offset,
+            topic_id=topic_id,
+        )
+
+        async def locally() -> VersionedRecord | None:
+            page = await self._broker.read_key(
+                topic, partition, key, 0, max_records=1, min_offset=min_offset, topic_id=topic_id
+            )
+            return decoded(*page.records[0]) if page.records else None
+
+        async def remotely(address: str, limit_s: float) -> VersionedRecord | None:
+            page = await self._calls.call(address, "ReadKey", request, limit_s)
+            if not page.records:
+                return None
+            first = page.records[0]
+            return decoded(first.record, first.offset, first.timestamp_ms, first.version)
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id)
 

@@ -43,7 +43,7 @@ from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.client_state import delivery_checkpoint
 from quorumlog.partition.key_lookups import after_lookups
 from quorumlog.partition.leader import Lead, LedPartition
-from quorumlog.partition.values import At, Fetch, Latest, ProduceAck, Since, Start
+from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.advice import LOST_COMMITS, LOST_FENCE, LOST_LOCKS, LOST_OUTPUTS
@@ -64,7 +64,7 @@ from quorumlog.replication.readiness import TABLE, Backlog
 from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId
+from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId, VersionedRecord
 
 if TYPE_CHECKING:
     from quorumlog.broker import table_deletion
@@ -84,6 +84,7 @@ Send = Callable[[pb.DeliverRequest], Awaitable[None]]
 FetchFromLeader = Callable[[str, int, int, int, float, TopicId], Awaitable[Fetch]]
 """Takes topic, partition, offset, max_bytes, max_wait_s and topic_id."""
 FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[int]]
+FirstOfKey = Callable[[str, int, bytes, int, TopicId], Awaitable[VersionedRecord | None]]
 Coordinate = Callable[["TableReplica"], Coroutine[Any, Any, None]]
 """Returns the duty for a replica of the table of Kafka's transactional ids."""
 
@@ -139,6 +140,7 @@ class NodeTables:
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
         self._find: FindAtLeader | None = None
+        self._first_of_key: FirstOfKey | None = None
         self._loop = ReconcileLoop(idleness=host.idleness)
         self._tasks: asyncio.TaskGroup | None = None
         self._open: dict[RaftGroupId, _Open] = {}
@@ -177,12 +179,13 @@ class NodeTables:
         send: Send,
         fetch: FetchFromLeader,
         find: FindAtLeader,
+        first_of_key: FirstOfKey,
         ask_shared: "AskSharedTable",
         audit_expiry: Callable[[str], None],
         coordinate: Coordinate,
     ) -> None:
         """Run the tables until this is cancelled. ``send`` calls :meth:`receive` at the leader of
-        the parts' target. ``fetch`` and ``find`` read from the leader of a partition, for consumer
+        the parts' target. The next three read from the leader of a partition, for consumer
         groups and queues. ``ask_shared`` calls the leader of the shared table of groups, and
         ``audit_expiry`` gets the table of each group that has expired. The Table service passes
         them all, and runs this for the node's life."""
@@ -190,6 +193,7 @@ class NodeTables:
         self._audit_expiry = audit_expiry
         self._coordinate = coordinate
         self._send, self._fetch, self._find = send, fetch, find
+        self._first_of_key = first_of_key
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 self._loop.trigger()
@@ -476,6 +480,21 @@ class NodeTables:
         except OffsetOutOfRange:
             return False
         return True
+
+    async def is_deleted_event(self, topic: str, partition: int, key: bytes, offset: int) -> bool:
+        # Not at the top, because only a redrive needs it.
+        from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_event
+
+        if self._first_of_key is None or self._find is None:
+            raise Unavailable("the server has not started yet")
+        metadata = self._metadata()
+        known = metadata.topic(topic)
+        if not can_delete_events(known.config) or partition >= len(known.partitions):
+            return False
+        topic_id = metadata.topic_id(topic)
+        following = await self._first_of_key(topic, partition, key, offset, topic_id)
+        find_start = partial(self._find, topic, partition, Earliest(), topic_id)
+        return await is_deleted_event(offset, following, find_start)
 
     async def _find_in(self, source: Source, start: Start) -> int:
         if self._find is None:

@@ -1,7 +1,7 @@
 """``quorumlog group``, ``queue`` and ``dead-letters``: show and change consumer groups and queues.
 
 A queue is a kind of group, so ``quorumlog group`` works on both. A *dead letter* is a record that a
-queue has given up after its last attempt. To *redrive* one is to deliver it again.
+group has given up after its last attempt. To *redrive* one is to deliver it again.
 """
 
 import sys
@@ -96,7 +96,11 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
             )
     _print_out_of_range(info)
     for topic, count in info.dead_letters.items():
-        print(f"topic {escaped(topic)}: {plural(count, 'dead letter')}")
+        line = f"topic {escaped(topic)}: {plural(count, 'dead letter')}"
+        redriven = sum(each.waiting for each in info.partitions if each.topic == topic)
+        if redriven and not is_queue:
+            line += f", and {plural(redriven, 'redriven record')} that `work` has not finished"
+        print(line)
     if info.members:
         print()
         print_table(
@@ -206,7 +210,7 @@ def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
 def delete(context: CliContext, name: str, yes: bool) -> None:
     """Delete GROUP and its committed offsets.
 
-    Stop its members first. A queue's dead-letter topics are kept.
+    Stop its members first. Its dead-letter topics are kept.
     """
     if not yes and sys.stdin.isatty():
         click.confirm(
@@ -254,7 +258,7 @@ def dead_letters() -> None:
 @client_options
 @pass_context
 def list_dead_letters(context: CliContext, name: str, topic: str, count: int | None) -> None:
-    """Print a queue's dead letters, oldest first.
+    """Print the dead letters of a group or queue, oldest first.
 
     Redriven records are skipped. Each line has the partition, offset, attempts, reason and the
     first 100 bytes of the value. With --json, each line has the whole record.
@@ -294,9 +298,10 @@ def _print_letter(context: CliContext, letter: "DeadLetter") -> None:
 @client_options
 @pass_context
 def redrive(context: CliContext, name: str, topic: str, count: int | None) -> None:
-    """Redeliver a queue's dead letters, with fresh attempts.
+    """Redeliver dead letters, with fresh attempts.
 
-    Other groups do not receive them.
+    Other groups do not receive them, and deleted events are skipped. In a consumer group, they wait
+    for a member that runs `work`.
     """
     redriven = with_client(context, lambda client: client.group(name).redrive(topic, count))
     if context.json:

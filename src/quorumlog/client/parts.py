@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.metrics import Recorder
+from quorumlog.client.models import topic_info
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.ports import Clock
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.affinity import check_running
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import Tasks
@@ -207,7 +209,12 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self.delete_topic,
             self.list_topics,
             {},
+            self._topic_config,
+            lambda: self._keyed_calls,
         )
+
+    async def _topic_config(self, topic: str) -> TopicConfig:
+        return topic_info(await self._describe_topic(topic, brief=True)).config
 
     async def _close_producers(self) -> None:
         """Deliver their records within ``LAST_DELIVERY_S``, and note what remains."""

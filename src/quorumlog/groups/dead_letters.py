@@ -135,6 +135,20 @@ class _Letters:
         return True
 
 
+async def copies_deleted_event(topics: Topics, topic: str, letter: Content) -> bool:
+    """Whether the record of which ``letter`` is the dead letter was deleted from ``topic``."""
+    record = pb.Record.FromString(with_empty_for_null(letter.encoded))
+    partition = keys.number_of(record.headers.get(headers.ORIGIN_PARTITION))
+    offset = keys.number_of(record.headers.get(headers.ORIGIN_OFFSET))
+    is_of_topic = record.headers.get(headers.ORIGIN_TOPIC) == topic.encode()
+    if not is_of_topic or partition is None or offset is None:
+        return False  # a program has appended it
+    # A tombstone has no data, and its handler may still have to delete some.
+    if not record.key or not record.HasField("value"):
+        return False
+    return await topics.is_deleted_event(topic, partition, record.key, offset)
+
+
 def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:
     """Make ``record`` the dead letter: the original ``content``, with headers about its end."""
     record.MergeFromString(with_empty_for_null(content.encoded))

@@ -66,6 +66,11 @@ class Topics(Targets, Protocol):
         """
         ...
 
+    async def is_deleted_event(self, topic: str, partition: int, key: bytes, offset: int) -> bool:
+        """Whether a tombstone or a truncation of ``key`` has deleted the record at ``offset``.
+        Raises as :meth:`find_offset`."""
+        ...
+
     async def has_offset(self, source: Source, offset: int) -> bool:
         """Whether a reader can be at ``offset``. While a transaction of Kafka is open, that can be
         beyond the end. Raises as :meth:`find_offset`."""

@@ -17,6 +17,13 @@ from quorumlog.groups.control import rows_in_pages, rows_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Member, Source
+from quorumlog.protocol.group_letters import (
+    Tally,
+    origin_in,
+    parse_tally_key,
+    redriven_count,
+    tally_in,
+)
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
@@ -31,11 +38,14 @@ class GroupProgress:
         members: the number of members that subscribe to each topic.
         other_keys: the number of keys of members and unfinished records that were read. The caller
             limits the work of one scrape by it.
+        tallies: the dead letters of a consumer group, by origin topic and dead-letter partition.
     """
 
     partitions: dict[Source, PartitionProgress] = field(default_factory=dict)
     members: Counter[str] = field(default_factory=Counter)
     other_keys: int = 0
+    has_letter_topic: bool = False
+    tallies: dict[str, dict[Source, Tally]] = field(default_factory=dict)
 
 
 async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
@@ -66,6 +76,8 @@ async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
         source = Source.parse(rest)
         if source in group.partitions:
             group.partitions[source].is_blocked = True
+    if any(rows_of(state, keys.LETTER_TOPIC, 1)):
+        await _read_letters(state, group)
     if not any(rows_of(state, keys.PENDING, 1)):
         return group  # a consumer group, or a queue without unfinished records
     for source, progress in group.partitions.items():
@@ -83,6 +95,20 @@ def _is_placeholder(state: TableState, scope: str, source: Source) -> bool:
         return False
     position = state.rows.get(f"{scope}{keys.POSITION}{source}".encode())
     return position is None or position.revision == note.revision
+
+
+async def _read_letters(state: TableState, group: GroupProgress) -> None:
+    group.has_letter_topic = True
+    async for rest, value in _values(state, keys.LETTERS):
+        group.other_keys += 1
+        if parsed := parse_tally_key(keys.LETTERS + rest):
+            topic, dead = parsed
+            group.tallies.setdefault(topic, {})[dead] = tally_in(value)
+    async for rest, value in _values(state, keys.REDRIVEN):
+        group.other_keys += 1
+        origin = origin_in(keys.REDRIVEN + rest)
+        if origin in group.partitions:
+            group.partitions[origin].pending += redriven_count(value)
 
 
 async def _values(state: TableState, prefix: str) -> AsyncIterator[tuple[str, bytes]]:

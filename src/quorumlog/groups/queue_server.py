@@ -41,7 +41,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.groups.control import POLL_S, control, rows_of, value_of
-from quorumlog.groups.dead_letters import DeadLetters
+from quorumlog.groups.dead_letters import DeadLetters, copies_deleted_event
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
@@ -57,7 +57,7 @@ from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
-from quorumlog.protocol.pending_jobs import WAS_LOST, Pending
+from quorumlog.protocol.pending_jobs import WAS_LOST, Content, Pending
 from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
@@ -237,12 +237,15 @@ class QueueServer:
         reader = Rereader(self._topics)
         removed: list[Pending] = []
         unreadable: list[Pending] = []
+        # All checks share it, or a large delivery could outlast each attempt of the client.
+        deadline_s: float | None = None
         for count, record in enumerate(given, 1):
             if count % _BULK_RECORDS == 0:
                 await defer_if_long(Work.READ)
             source, content = record.source, record.content
             # After one failed read, no other is tried: each could take the whole timeout.
-            if content is None and unreadable:
+            is_redriven = source.number != queue.number
+            if (content is None or is_redriven) and unreadable:
                 unreadable.append(record)
                 continue
             if content is None:
@@ -258,7 +261,14 @@ class QueueServer:
                 # The read has fetched further records too, which later deliveries may need.
                 if reader.last is not last and queue.loading is None:
                     queue.state.cache(source, reader.last.spans, reader.last.content)
-            if content is None:
+            is_deleted: bool | None = False
+            if content is not None and is_redriven:
+                deadline_s = deadline_s or asyncio.get_running_loop().time() + _LOAD_WAIT_S
+                is_deleted = await self._is_deleted_event(request.topic, content, deadline_s)
+            if is_deleted is None:
+                unreadable.append(record)
+                continue
+            if content is None or is_deleted:
                 removed.append(record)
                 continue
             queue.state.trim(record)
@@ -267,7 +277,7 @@ class QueueServer:
             job.partition, job.offset = source.partition, record.offset
             job.attempt, job.timestamp_ms = record.attempts, content.timestamp_ms
             # Also if it is false: a record may have an unknown field with this number.
-            job.is_redriven = source.number != queue.number
+            job.is_redriven = is_redriven
             if content.version is not None:
                 job.version = content.version
         if unreadable:
@@ -278,10 +288,22 @@ class QueueServer:
             await self._accept_removed(request, queue, removed)
         return response
 
+    async def _is_deleted_event(
+        self, topic: str, letter: Content, deadline_s: float
+    ) -> bool | None:
+        """Asked at each delivery, since a deletion may follow the redrive. None: not known now."""
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                return await copies_deleted_event(self._topics, topic, letter)
+        except (TimeoutError, StorageError, ConfigError, Unavailable) as error:
+            cause = str(error) or "its key index has not responded"
+            _log.warning("queue_not_read", partition=topic, error=cause)
+            return None
+
     async def _accept_removed(
         self, request: pb.ReceiveRequest, queue: _Open, removed: Sequence[Pending]
     ) -> None:
-        """Finish delivered records that retention or compaction has removed from the topic."""
+        """Finish delivered records that retention, compaction or a deletion has removed."""
         warn_of_deletion(removed[0].source, len(removed))
         gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
         for record in removed:

@@ -130,8 +130,10 @@ class Gateway:
                     quotas=self.quotas,
                     max_record_bytes=self._max_record_bytes,
                 )
-                if route.reads is not None:
-                    read = route.reads(call)
+                read = None if route.reads is None else route.reads(call)
+                if not isinstance(read, str | None):
+                    read = await read
+                if read is not None:
                     permission = permission_of(READ, route.read_kind, read)
                     check = partial(tenants.gate.check, caller, *permission, name)
                     await rate.begin(principal, read, check)

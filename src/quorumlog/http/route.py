@@ -137,7 +137,7 @@ class Route:
     body: Mapping[str, Schema]
     body_bytes: int | None
     has_etag: bool
-    reads: Callable[[Call], str] | None
+    reads: Callable[[Call], str | Awaitable[str | None]] | None
 
     @property
     def read_kind(self) -> str:
@@ -180,7 +180,7 @@ def route(
     body: Mapping[str, Schema] | None = None,
     body_bytes: int | None = None,
     has_etag: bool = False,
-    reads: Callable[[Call], str] | None = None,
+    reads: Callable[[Call], str | Awaitable[str | None]] | None = None,
 ) -> Callable[[Handler], Route]:
     """Return a decorator that makes a :class:`Route` of a handler."""
     return lambda handler: Route(

@@ -64,6 +64,7 @@ import quorumlog.partition.searches
 import quorumlog.partition.table_log
 import quorumlog.partition.transaction_state
 import quorumlog.permissions.passwords
+import quorumlog.protocol.deleted_events
 import quorumlog.protocol.table_results
 import quorumlog.replication.catch_up.rejoin
 import quorumlog.replication.catch_up.segment_repair

@@ -12,6 +12,10 @@ key                                 value
 *consumer groups*
 ``seat/`` seat ``/owns/`` source    :class:`Owner`. Its revision is the epoch of the assignment
 ``seat/`` seat ``/gives/`` source   empty. The owner has to release the partition
+``seat/`` seat ``/redrive``         empty, for a moment. There are new keys ``redriven/``
+``letter-topic/`` source            :class:`~quorumlog.protocol.group_letters.LetterTopic`
+``letters/`` topic ``/`` source     :class:`~quorumlog.protocol.group_letters.Tally`
+``redriven/`` source ``/`` order    :class:`~quorumlog.protocol.group_letters.Redrive`
 ``unused``                          the table's time since which the group has not been used
 ``moved-in``                        how far the move from the shared table has come
 ``id``                              only in the shared table: :class:`SharedId`
@@ -52,6 +56,9 @@ STARTING: Final = "starting/"
 SEAT: Final = "seat/"
 OWNS: Final = "owns"
 GIVES: Final = "gives"
+LETTER_TOPIC: Final = "letter-topic/"
+LETTERS: Final = "letters/"
+REDRIVEN: Final = "redriven/"
 UNUSED: Final = "unused"
 MOVED_IN: Final = "moved-in"
 SHARED_ID: Final = "id"
@@ -72,6 +79,7 @@ RESET: Final = "reset"
 _OF_TOPICS: Final = (
     *(POSITION, KAFKA_COMMIT, KAFKA_PENDING),
     *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
+    *(LETTERS, REDRIVEN),
 )
 """The keys with a group's progress in the topic whose name follows."""
 

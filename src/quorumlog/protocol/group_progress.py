@@ -13,7 +13,8 @@ class PartitionProgress:
     Attributes:
         position: the next offset. In a queue: the first one without a state.
         oldest: the first offset that is not finished.
-        pending: the records before ``position`` that a queue has not finished.
+        pending: the records before ``position`` that a queue has not finished. In a consumer
+            group: those that are redriven.
         delivered: those of them that a queue consumer has.
         end: for dead letters, the offset up to which they are redriven.
         is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.

@@ -21,6 +21,8 @@ REASON: Final = "quorumlog-reason"
 """These six are those of a dead letter."""
 ORIGIN_VERSION: Final = "quorumlog-origin-version"
 """A dead letter also has this one if its topic has a key index."""
+GROUP: Final = "quorumlog-group"
+"""In a dead letter of ``work``: the consumer group, or empty for a consumer without one."""
 
 MAX_DELAY_S: Final = 10 * 366 * 86_400
 

@@ -602,7 +602,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
             exp_annotations:
-              summary: "Queue g has dead letters of t."
+              summary: "Group or queue g has dead letters of t."
               description: "See `quorumlog dead-letters`, and redrive or delete them."
   - interval: 1m
     input_series:

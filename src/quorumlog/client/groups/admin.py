@@ -6,24 +6,33 @@ new member.
 
 A *dead letter* is a record that a queue has given up, and has moved to a topic of its own. To
 *redrive* dead letters, the queue gets a position in that topic, and the offset up to which it reads
-there.
+there. ``letters/`` has the dead letters of consumer groups.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
+from itertools import dropwhile
 from typing import Final, Literal, NamedTuple
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     GroupServices,
     position_key,
     sources_of,
 )
+from quorumlog.client.groups.letters.reading import (
+    LetterRange,
+    SeenRecords,
+    find_ranges,
+    letter_of,
+    letters_in,
+    records_in,
+)
+from quorumlog.client.groups.letters.redriving import Redriver
 from quorumlog.client.groups.models import (
     DeadLetter,
     GroupInfo,
@@ -42,15 +51,16 @@ from quorumlog.errors import (
     InvalidArgument,
     OffsetOutOfRange,
     PartitionOutOfRange,
+    PermissionDenied,
     StorageError,
     Unavailable,
     UnknownGroup,
     UnsafeChange,
 )
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_letters import Tally
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import (
     GROUP_TABLE,
@@ -71,7 +81,6 @@ from quorumlog.types import Start
 Kind = Literal["consumer", "queue"]
 
 TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
-_FETCH_BYTES: Final = 1024 * 1024
 _BUCKET_S: Final = 1.0
 """The exact age of a record in object storage is worth a wait of this time."""
 _CHANGES_PER_WRITE: Final = 3 * PARTITIONS_PER_WRITE
@@ -162,6 +171,8 @@ class Group:
                 )
             if kind == "queue" and end is None:
                 dead_letters[topic] = await self._count_dead_letters(table, topic)
+            elif stored.has_letter_topic:
+                dead_letters[topic] = await self._count_tallies(stored.tallies.get(topic, {}))
         return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
 
     async def _describe(
@@ -414,48 +425,104 @@ class Group:
         _, unread = await fetches.unread(dead.source.topic, 0, dead.offsets.start, dead.layout.id)
         return unread.records
 
-    async def _queue_table(self, topic: str) -> AsyncTable[bytes]:
+    async def _count_tallies(self, tallies: Mapping[Source, Tally]) -> int:
+        count = 0
+        for dead, tally in tallies.items():
+            if not tally.letters:
+                continue
+            start = 0
+            # A description needs no access to the dead-letter topic.
+            with suppress(PermissionDenied, Unavailable):
+                layout = await self._services.find(dead.topic)
+                if layout is None or dead not in sources_of(dead.topic, layout):
+                    continue
+                place = TopicPartition(dead.topic, dead.partition)
+                start = await self._services.offset(place, layout.id, "earliest")
+            count += tally.remaining(start)
+        return count
+
+    async def _table_with_letters(self, topic: str) -> tuple[Kind, AsyncTable[bytes]]:
         kind, table = await self._table()
-        if kind != "queue":
-            raise InvalidArgument(f"group {self.name!r} is not a queue, so it has no dead letters")
-        if await table.get(f"{keys.SETTINGS}{topic}") is None:
-            raise InvalidArgument(f"queue {self.name!r} does not read topic {topic!r}")
-        return table
+        if kind == "queue":
+            if await table.get(f"{keys.SETTINGS}{topic}") is None:
+                raise InvalidArgument(f"queue {self.name!r} does not read topic {topic!r}")
+        elif not await table.list(keys.LETTER_TOPIC, limit=1):
+            raise InvalidArgument(
+                f"group {self.name!r} is not a queue, and no member has named a dead-letter topic: "
+                "run `work` with `dead_letter_topic`, in release 0.7 or later"
+            )
+        elif not await table.list(f"{keys.POSITION}{topic}/", limit=1):
+            raise InvalidArgument(f"group {self.name!r} does not read topic {topic!r}")
+        return kind, table
 
     @complete_read
     async def dead_letters(self, topic: str, start: int = 0) -> AsyncGenerator[DeadLetter, None]:
-        """Return the records of ``topic`` that the queue has given up and that were not redriven,
-        oldest first.
+        """Return the records of ``topic`` that the group has given up and that were not redriven,
+        oldest first. Several dead-letter topics or partitions follow each other.
 
         Args:
-            start: leave out those before this offset of the dead-letter topic.
+            start: omit those before this offset, in each partition of a dead-letter topic.
         """
-        found = await self._dead_range(await self._queue_table(topic), topic)
-        if found is None:
+        async with aclosing(self._letters(topic, start)) as letters:
+            async for _, letter in letters:
+                yield letter
+
+    async def _letters(
+        self, topic: str, start: int, first: str | None = None
+    ) -> AsyncGenerator[tuple[Source | None, DeadLetter], None]:
+        """The dead letters, for a consumer group with their partitions. With ``first``, they begin
+        in that partition, and ``start`` applies only to it."""
+        services = self._services
+        kind, table = await self._table_with_letters(topic)
+        if kind == "queue":
+            if (dead := await self._dead_range(table, topic)) is not None:
+                offsets = range(max(dead.offsets.start, start), dead.offsets.stop)
+                async with aclosing(
+                    records_in(services, dead.source, dead.layout.id, offsets)
+                ) as records:
+                    async for record in records:
+                        yield None, letter_of(record)
             return
-        source, layout, offsets, _ = found
-        offset = max(offsets.start, start)
-        while offset < offsets.stop:
-            batches = await self._fetch(source, layout, offset, _FETCH_BYTES)
-            if not batches:
-                return
-            for batch in batches:
-                for record in batch:
-                    if record.offset < offsets.stop:
-                        attempts = keys.number_of(record.headers.get(headers.ATTEMPTS)) or 0
-                        reason = record.headers.get(headers.REASON, b"").decode(errors="replace")
-                        yield DeadLetter(original(record), attempts, reason, record.offset)
-                offset = batch.next_offset
+        seen = SeenRecords()
+        for found in await self._letter_ranges(table, topic, start, first):
+            async with aclosing(letters_in(services, found, self.name, topic)) as letters:
+                async for letter in letters:
+                    if letter.record not in seen:
+                        seen.add(letter.record)
+                        yield found.dead, letter
+
+    async def _letter_ranges(
+        self, table: AsyncTable[bytes], topic: str, start: int, first: str | None
+    ) -> list[LetterRange]:
+        ranges = await find_ranges(self._services, table, topic)
+        wanted = []
+        for found in dropwhile(lambda each: first not in (None, str(each.dead)), ranges):
+            lowest = start if first in (None, str(found.dead)) else 0
+            if offsets := range(max(found.offsets.start, lowest), found.offsets.stop):
+                wanted.append(found._replace(offsets=offsets))
+        return wanted
+
+    async def _letter_topic(self, topic: str, start: int, first: str | None) -> str | None:
+        """The topic in which :meth:`_letters` begins, or None if it has nothing to read."""
+        kind, table = await self._table()
+        if kind == "queue":
+            return dead_letter_topic(topic, self.name)
+        ranges = await self._letter_ranges(table, topic, start, first)
+        return ranges[0].dead.topic if ranges else None
 
     async def redrive(self, topic: str, count: int | None = None) -> int:
-        """Deliver the dead letters of ``topic`` again, only to this queue. Returns their number.
+        """Deliver the dead letters of ``topic`` again, only to this group. Returns their number.
+
+        In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
 
         Args:
-            count: only this number of the oldest ones. None: all.
+            count: only this number of the first ones that :meth:`dead_letters` returns. None: all.
         """
         if count is not None:
-            checks.number("count", count)
-        table = await self._queue_table(topic)
+            count = checks.number("count", count)
+        kind, table = await self._table_with_letters(topic)
+        if kind == "consumer":
+            return await Redriver(self._services, table, self.name, topic).run(count)
         while True:
             dead = await self._dead_range(table, topic)
             if dead is None or not dead.offsets:
@@ -530,18 +597,20 @@ class SyncGroup(Handle):
         self._background.run(self._group.delete())
 
     def dead_letters(self, topic: str, start: int = 0) -> Iterator[DeadLetter]:
-        """Return the records of ``topic`` that the queue has given up and that were not redriven,
-        oldest first.
+        """Return the records of ``topic`` that the group has given up and that were not redriven,
+        oldest first. Several dead-letter topics or partitions follow each other.
 
         Args:
-            start: leave out those before this offset of the dead-letter topic.
+            start: omit those before this offset, in each partition of a dead-letter topic.
         """
         return self._background.iterate(self._group.dead_letters(topic, start))
 
     def redrive(self, topic: str, count: int | None = None) -> int:
-        """Deliver the dead letters of ``topic`` again, only to this queue. Returns their number.
+        """Deliver the dead letters of ``topic`` again, only to this group. Returns their number.
+
+        In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
 
         Args:
-            count: only this number of the oldest ones. None: all.
+            count: only this number of the first ones that :meth:`dead_letters` returns. None: all.
         """
         return self._background.run(self._group.redrive(topic, count))

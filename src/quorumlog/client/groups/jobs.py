@@ -46,6 +46,7 @@ def original(record: ConsumedRecord) -> ConsumedRecord:
     if topic is None or partition is None or offset is None or timestamp_ms is None:
         return record  # a program has appended it
     rest.pop(headers.ORIGIN_VERSION, None)
+    rest.pop(headers.GROUP, None)
     rest.pop(headers.ATTEMPTS, None)
     rest.pop(headers.REASON, None)
     name = topic.decode(errors="replace")

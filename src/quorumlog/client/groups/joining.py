@@ -22,7 +22,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.reader import ReaderServices
@@ -52,10 +52,14 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import CommitNote, encode_note, note_key
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.names import MAX_GROUP_CHARACTERS, check_name
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Start
+
+if TYPE_CHECKING:
+    from quorumlog.client.keyed import KeyedCalls
 
 _log = get_logger(__name__)
 
@@ -92,6 +96,8 @@ class GroupServices:
     delete_topic: Callable[[str], Awaitable[object]]
     list_topics: Callable[[], Awaitable[Sequence[TopicInfo]]]
     members: dict[Any, None]
+    topic_config: Callable[[str], Awaitable[TopicConfig]]
+    keyed_calls: "Callable[[], KeyedCalls]"
 
     async def close(self) -> None:
         """Let all members leave. Those that cannot in time lose their leases later."""

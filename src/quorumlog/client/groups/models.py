@@ -45,7 +45,8 @@ class GroupPartition:
         member: in a consumer group, the id of the member that reads the partition, or None.
         delivered: in a queue, the records that queue consumers have.
         waiting: in a queue, the records before ``position`` that wait for a time, for an earlier
-            record of their key, or for another attempt.
+            record of their key, or for another attempt. In a consumer group, the redriven dead
+            letters that are not finished.
         is_blocked: the queue has reached a limit of unfinished records. So the records from
             ``position`` on have to wait, even if they are due.
         deleted: in a consumer group, the number of offsets from ``position`` on that retention or
@@ -71,7 +72,8 @@ class GroupInfo:
     """A consumer group or a queue.
 
     Attributes:
-        dead_letters: in a queue, by topic: the number of dead letters that were not redriven.
+        dead_letters: by topic, the number of dead letters that were not redriven. It is empty for a
+            consumer group that has never had a ``dead_letter_topic``.
     """
 
     name: str
@@ -94,11 +96,11 @@ class Reset(NamedTuple):
 
 
 class DeadLetter(NamedTuple):
-    """A record that a queue has given up.
+    """A record that a queue, or the ``work`` of a consumer group, has given up.
 
     Attributes:
         record: the record with the topic, partition, offset and time that it had at first.
-        offset: its offset in the dead-letter topic.
+        offset: its offset in its partition of the dead-letter topic.
     """
 
     record: ConsumedRecord

@@ -10,6 +10,7 @@ queue is at a limit.
 """
 
 import zlib
+from collections import Counter
 from collections.abc import Container, Iterator
 from functools import cached_property
 from typing import Final, Self
@@ -20,6 +21,13 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Member, Owner, Source
+from quorumlog.protocol.group_letters import (
+    Tally,
+    origin_in,
+    parse_tally_key,
+    redriven_count,
+    tally_in,
+)
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
 
@@ -39,6 +47,8 @@ class StoredGroup:
 
     Attributes:
         redriven: the offset up to which a queue delivers its dead letters again.
+        tallies: the dead letters of a consumer group, by origin topic and dead-letter partition.
+        redriven_counts: its redriven records that are not finished.
         owners: the lease of the native member that has each partition.
         generation: the revision of the key that each member writes when it joins.
         deaths: the number of keys for records that are becoming dead letters.
@@ -49,6 +59,10 @@ class StoredGroup:
         self.members: list[GroupMember] = []
         self.positions: dict[Source, int] = {}
         self.redriven: dict[Source, int] = {}
+        self.tallies: dict[str, dict[Source, Tally]] = {}
+        self.redriven_counts: Counter[Source] = Counter()
+        self.has_letter_topic = False
+        self._redrive_keys: list[str] = []
         self.owners: dict[Source, int] = {}
         self.progress: dict[Source, PartitionProgress] = {}
         self.settings: set[str] = set()
@@ -109,8 +123,23 @@ class StoredGroup:
             self.deaths += 1
         elif entry.key == keys.GENERATION:
             self.generation = entry.revision
+        elif prefix in (keys.LETTER_TOPIC, keys.LETTERS, keys.REDRIVEN):
+            self._add_letter_key(prefix, entry)
         else:
             self._add_kafka_key(entry)
+
+    def _add_letter_key(self, prefix: str, entry: Entry[bytes]) -> None:
+        if prefix == keys.LETTER_TOPIC:
+            self.has_letter_topic = True
+        elif prefix == keys.REDRIVEN:
+            self._redrive_keys.append(entry.key)
+            if origin := origin_in(entry.key):
+                count = redriven_count(entry.value)
+                self.redriven_counts[origin] += count
+                self._progress_of(origin).pending += count
+        elif parsed := parse_tally_key(entry.key):
+            topic, dead = parsed
+            self.tallies.setdefault(topic, {})[dead] = tally_in(entry.value)
 
     def _add_kafka_key(self, entry: Entry[bytes]) -> None:
         if entry.key.startswith(keys.KAFKA_COMMIT):
@@ -175,6 +204,7 @@ class StoredGroup:
             *(f"{keys.POSITION}{each}" for each in sources if each in self.positions),
             *(note_key(each) for each in self._notes if each.topic in topics),
             *(f"{keys.REDRIVE}{each}" for each in self.redriven if each.topic in topics),
+            *(key for key in self._redrive_keys if keys.topic_in(key) in topics),
             *(key for each in sources for key in self.unfinished_keys(each)),
             *(f"{keys.SETTINGS}{each}" for each in sorted(self.settings) if each in topics),
         ]

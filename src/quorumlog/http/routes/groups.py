@@ -28,6 +28,7 @@ from quorumlog.http.schemas import (
     INTEGER,
     RECORD,
     STRING,
+    Optional,
     array_of,
     enum,
     extended,
@@ -36,7 +37,6 @@ from quorumlog.http.schemas import (
     schema_of,
 )
 from quorumlog.http.topic_lists import table_names
-from quorumlog.protocol.names import dead_letter_topic
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _PATH: Final = "/v1/groups/{group}"
@@ -45,10 +45,18 @@ _TO: Final = required("to", START, "`earliest`, `latest`, an offset or an ISO 86
 _PARTITIONS: Final = repeated("partitions", PARTITION_NUMBER, "Only these. Default: all.")
 _DRY_RUN: Final = flag("dry_run", "Return the new positions, and change nothing.")
 _FROM: Final = with_default("from", integer(0), 0, "Begin at this `dead_letter_offset`.")
+_SOURCE: Final = optional(
+    "source", TEXT, "For a consumer group: the `dead_letter_source` or `next_source` of `from`."
+)
 _COUNT: Final = optional("count", integer(1), "Only this number of the oldest. Default: all.")
 
 _DEAD_LETTER: Final = extended(
-    RECORD, "DeadLetter", attempts=INTEGER, reason=STRING, dead_letter_offset=INTEGER
+    RECORD,
+    "DeadLetter",
+    attempts=INTEGER,
+    reason=STRING,
+    dead_letter_offset=INTEGER,
+    dead_letter_source=Optional(STRING),
 )
 _RESET: Final = object_of(
     "ResetResult", group=STRING, topic=STRING, dry_run=BOOLEAN, partitions=schema_of(list[Reset])
@@ -124,24 +132,33 @@ async def reset_group(call: Call) -> object:
 @route(
     "GET",
     f"{_PATH}/dead-letters",
-    *(_GROUP, TOPIC, _FROM, LIMIT, *FORM),
+    *(_GROUP, TOPIC, _FROM, _SOURCE, LIMIT, *FORM),
     needs=["Tables/Get", "Log/Fetch"],
-    reads=lambda call: dead_letter_topic(call[TOPIC], call[_GROUP]),
+    reads=lambda call: call.client.group(call[_GROUP])._letter_topic(
+        call[TOPIC], call[_FROM], call[_SOURCE]
+    ),
     returns=object_of(
-        "DeadLetterPage", dead_letters=array_of(_DEAD_LETTER), next=nullable(INTEGER)
+        "DeadLetterPage",
+        dead_letters=array_of(_DEAD_LETTER),
+        next=nullable(INTEGER),
+        next_source=Optional(STRING),
     ),
 )
 async def list_dead_letters(call: Call) -> object:
-    """Return the dead letters of a queue that were not redriven, oldest first."""
+    """Return the dead letters of a group or queue that were not redriven, oldest first."""
     group = call.client.group(call[_GROUP])
     page = Page(call[LIMIT])
     await call.reserve()
-    async with aclosing(group.dead_letters(call[TOPIC], call[_FROM])) as letters:
-        async for letter in letters:
+    async with aclosing(group._letters(call[TOPIC], call[_FROM], call[_SOURCE])) as letters:
+        async for source, letter in letters:
             if page.is_full:
-                return page.as_member("dead_letters", next=letter.offset)
+                place = {} if source is None else {"next_source": str(source)}
+                return page.as_member("dead_letters", next=letter.offset, **place)
             await defer_if_long(Work.REQUEST)
-            page.add(documents.dead_letter_document(letter, call.member, call.value_member))
+            document = documents.dead_letter_document(letter, call.member, call.value_member)
+            if source is not None:
+                document["dead_letter_source"] = str(source)
+            page.add(document)
     return page.as_member("dead_letters", next=None)
 
 
@@ -154,6 +171,6 @@ async def list_dead_letters(call: Call) -> object:
     returns=object_of("Redriven", group=STRING, topic=STRING, redriven=INTEGER),
 )
 async def redrive(call: Call) -> object:
-    """Deliver the dead letters of a queue again, only to this queue."""
+    """Deliver the dead letters of a group or queue again. Other groups do not get them."""
     redriven = await call.client.group(call[_GROUP]).redrive(call[TOPIC], call[_COUNT])
     return {"group": call[_GROUP], "topic": call[TOPIC], "redriven": redriven}

@@ -567,10 +567,12 @@ def _checkpoint_lags(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
+    queues = {labels for labels, _ in _above(-1, node.metrics, f.DELIVERED)}
     for (group, topic), count in _above(0, node.metrics, f.DEAD_LETTERS):
+        kind = "queue" if (group, topic) in queues else "group"
         listing = command_line("quorumlog dead-letters list {} --topic {}", group, topic)
         yield _of_reader(
-            f"queue {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
+            f"{kind} {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
             f"See `{listing}`, and redrive or delete them.",
             node,
             group,

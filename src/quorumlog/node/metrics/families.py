@@ -379,7 +379,9 @@ BLOCKED = _gauge(
     *_GROUP,
 )
 DEAD_LETTERS = _gauge(
-    "quorumlog_queue_dead_letters", "Dead letters that were not redriven.", *_GROUP
+    "quorumlog_queue_dead_letters",
+    "Dead letters of a queue or a consumer group that were not redriven.",
+    *_GROUP,
 )
 UNMEASURED = _gauge(
     "quorumlog_group_unmeasured_partitions",

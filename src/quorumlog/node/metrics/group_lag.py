@@ -14,7 +14,8 @@ records, and its lag in seconds is the age of record 70. A queue with that posit
 unfinished records before it. Its lag is then 35, and the age is that of the oldest of these.
 
 A queue moves the records that it gives up to a topic of *dead letters*. To *redrive* them is to let
-the queue read that topic up to some offset, ``PartitionProgress.end``.
+the queue read that topic up to some offset, ``PartitionProgress.end``. The members of a consumer
+group count their dead letters in its table, in *tallies*.
 
 ``group`` is a consumer group or queue, and ``raft_group`` is the Raft group of a partition or
 table.
@@ -25,6 +26,7 @@ import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorumlog.broker.limits import MAX_POSITIONS
@@ -36,6 +38,7 @@ from quorumlog.metadata.model import Topic
 from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_letters import Tally
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, dead_letter_topic
 from quorumlog.replication.host import GroupHost
@@ -78,6 +81,7 @@ class _Lag:
     dead_letters: int = 0
     deleted: int = 0
     unmeasured: int = 0
+    has_letter_topic: bool = False
 
     def add_partition(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         records = progress.lag(backlog.start, unread)
@@ -95,6 +99,11 @@ class _Lag:
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""
         self.dead_letters = unread
+
+    def add_tally(
+        self, progress: PartitionProgress, backlog: Backlog, unread: int, *, tally: Tally
+    ) -> None:
+        self.dead_letters += tally.remaining(backlog.start)
 
 
 class _Question(NamedTuple):
@@ -207,6 +216,7 @@ class GroupLagMetrics:
             measured[place] = []
             for topic in self._topics_of(progress):
                 lag = _Lag(table.group, topic.name, table.is_queue, progress.members[topic.name])
+                lag.has_letter_topic = progress.has_letter_topic
                 measured[place].append(lag)
                 for question in self._questions(progress, topic, lag):
                     questions.append(question)
@@ -232,7 +242,7 @@ class GroupLagMetrics:
                     yield topic
 
     def _questions(self, progress: GroupProgress, topic: Topic, lag: _Lag) -> Iterator[_Question]:
-        """Yield a question for each partition of ``topic``, and one for a queue's dead letters."""
+        """Yield a question for each partition of ``topic``, and for each with its dead letters."""
         # `topic` may itself have dead letters that the queue reads again. They are in partition 0.
         is_redriven = _progress_in(progress, topic, 0).end is not None
         for partition in topic.partitions[:1] if is_redriven else topic.partitions:
@@ -250,6 +260,14 @@ class GroupLagMetrics:
             partition_progress = _progress_in(progress, dead, 0)
             position = dead.partitions[0].group, partition_progress.end or 0
             yield _Question(position, position, partition_progress, lag, _Lag.add_dead_letters)
+        for source, tally in progress.tallies.get(topic.name, {}).items():
+            if not tally.letters or not self._metadata.has_topic(source.topic):
+                continue
+            partitions = self._metadata.topic(source.topic).partitions
+            if partitions[0].group == source.number and source.partition < len(partitions):
+                position = partitions[source.partition].group, tally.start
+                add = partial(_Lag.add_tally, tally=tally)
+                yield _Question(position, position, PartitionProgress(), lag, add)
 
     async def _backlogs(self, questions: Sequence[_Question]) -> dict[Position, Backlog]:
         """Ask all leaders at the same time. Positions without a response are missing."""
@@ -336,4 +354,5 @@ def _write_lag(samples: Samples, lag: _Lag, *labels: str) -> None:
         samples.add(f.DELIVERED, lag.delivered, *labels)
         samples.add(f.WAITING, lag.waiting, *labels)
         samples.add(f.BLOCKED, lag.blocked, *labels)
+    if lag.is_queue or lag.has_letter_topic:
         samples.add(f.DEAD_LETTERS, lag.dead_letters, *labels)

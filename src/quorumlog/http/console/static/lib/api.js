@@ -164,7 +164,7 @@ export const reset = (signal, group, body) => request(signal, ["groups", group, 
 
 /**
  * @type {(signal: AbortSignal, group: string, parameters: Parameters) =>
- *   Promise<{dead_letters: api.DeadLetter[], next: number | null}>}
+ *   Promise<{dead_letters: api.DeadLetter[], next: number | null, next_source?: string}>}
  */
 export async function deadLetters(signal, group, parameters) {
   const path = ["groups", group, "dead-letters"];

@@ -167,6 +167,7 @@ export interface DeadLetter extends LogRecord {
   attempts: number;
   reason: string;
   dead_letter_offset: number;
+  dead_letter_source?: string;
 }
 
 export interface Entry extends Valued {

@@ -1,4 +1,4 @@
-/** The records that a queue has given up, and the dialog that redrives them. */
+/** The records that a group or queue has given up, and the dialog that redrives them. */
 
 import * as api from "../lib/api.js";
 import { confirmButton, showDialog } from "../lib/dialogs.js";
@@ -26,13 +26,15 @@ export function deadLetterTopic(topic, group) {
 
 /**
  * @param {Page} page
- * @param {string[]} topics of the queue
+ * @param {string[]} topics of the group
+ * @param {import("../lib/types.js").Group["kind"]} kind
  */
-export function deadLettersTab(page, topics) {
+export function deadLettersTab(page, topics, kind) {
   const { signal, name } = page;
+  const noun = kind === "queue" ? "queue" : "group";
   const topic = page.query.topic ?? topics[0];
   if (!topic) return empty("No dead letters to show", "This group has none that you may read.");
-  page.details = (offset, signal) => details(signal, name, topic, offset);
+  page.details = (place, signal) => details(signal, name, topic, place);
   const choice = select(
     "topic",
     topics.map((each) => [each, each]),
@@ -44,35 +46,56 @@ export function deadLettersTab(page, topics) {
   /** @param {number} count */
   const redrive = async (count) => {
     const { redriven } = await api.redrive(signal, name, { topic, count });
-    update(outcome, notice("good", `The queue delivers ${plural(redriven, "record")} again.`));
+    update(outcome, notice("good", `The ${noun} delivers ${plural(redriven, "record")} again.`));
     void list.refresh();
   };
   const load = () =>
     Promise.all([
-      api.deadLetters(signal, name, { topic, from: page.query.from, limit: PAGE_LETTERS }),
+      api.deadLetters(signal, name, { topic, ...startAt(page.query.from), limit: PAGE_LETTERS }),
       api.group(signal, name),
       allowed(signal, ["write", `group:${name}`]),
     ]);
-  const list = live(signal, load, ([{ dead_letters: letters, next }, group, mayRedrive]) => {
-    const count = group.dead_letters[topic] ?? 0;
+  const list = live(signal, load, ([found, group, mayRedrive]) => {
+    const { dead_letters: letters, next } = found;
+    // A member counts its dead letters only at its next commit.
+    const count = Math.max(group.dead_letters[topic] ?? 0, kind === "queue" ? 0 : letters.length);
     const first = Boolean(page.query.from) && page.link({ from: null });
-    const further = next !== null && page.link({ from: next });
-    const onclick = () => showRedrive(page, count, redrive);
+    const further = next !== null && page.link({ from: placeOf(next, found.next_source) });
+    const onclick = () => showRedrive(page, noun, count, redrive);
     update(
       pager,
       h("span", { class: "muted" }, plural(count, "dead letter")),
       (first || further) && [pageLink("First", first), pageLink("Next", further)],
       mayRedrive && count > 0 && h("button", { type: "button", onclick }, "Redrive…"),
     );
-    if (letters.length)
-      return table("Dead letters", columns(page), letters, (each) => each.dead_letter_offset);
+    if (letters.length) return table("Dead letters", columns(page), letters, placeOfLetter);
     if (first || further) return emptyPage(Boolean(further));
     return empty(
       "No dead letters",
-      "A record appears here when a queue consumer rejects it, or after its last attempt.",
+      "A record appears here when a consumer rejects it, or after its last attempt.",
     );
   });
   return [h("div", { class: "bar" }, field("Topic", choice), pager), outcome, list.element];
+}
+
+/**
+ * The dead letters of a consumer group can be in several partitions, so a link also names that.
+ * @param {number} offset
+ * @param {string} [source]
+ */
+function placeOf(offset, source) {
+  return source ? `${offset}@${source}` : String(offset);
+}
+
+/** @param {DeadLetter} letter */
+function placeOfLetter(letter) {
+  return placeOf(letter.dead_letter_offset, letter.dead_letter_source);
+}
+
+/** @param {string} [place] */
+function startAt(place) {
+  const [from, source] = place?.split("@") ?? [];
+  return { from, source };
 }
 
 /**
@@ -82,7 +105,7 @@ export function deadLettersTab(page, topics) {
 function columns(page) {
   /** @param {DeadLetter} letter */
   const open = (letter) =>
-    h("a", { href: page.link({ open: letter.dead_letter_offset }) }, number(letter.offset));
+    h("a", { href: page.link({ open: placeOfLetter(letter) }) }, number(letter.offset));
   return [
     {
       title: "Partition",
@@ -108,12 +131,12 @@ function columns(page) {
  * @param {AbortSignal} signal
  * @param {string} group
  * @param {string} topic
- * @param {string} offset in the dead-letter topic
+ * @param {string} place in the dead-letter topic
  */
-async function details(signal, group, topic, offset) {
-  const whole = { topic, from: offset, limit: 1, max_value_bytes: null };
+async function details(signal, group, topic, place) {
+  const whole = { topic, ...startAt(place), limit: 1, max_value_bytes: null };
   const [letter] = (await api.deadLetters(signal, group, whole)).dead_letters;
-  if (letter?.dead_letter_offset !== Number(offset)) {
+  if (!letter || placeOfLetter(letter) !== place) {
     throw new ApiError({ error: "NOT_FOUND", message: "this dead letter was redriven or deleted" });
   }
   return recordDetails(letter, [
@@ -124,10 +147,11 @@ async function details(signal, group, topic, offset) {
 
 /**
  * @param {Page} page
+ * @param {string} noun
  * @param {number} available
  * @param {(count: number) => Promise<void>} redrive
  */
-function showRedrive(page, available, redrive) {
+function showRedrive(page, noun, available, redrive) {
   const count = input("count", {
     type: "number",
     required: true,
@@ -143,7 +167,7 @@ function showRedrive(page, available, redrive) {
     page.signal,
     "prompt",
     `Redrive to ${page.name}`,
-    h("p", {}, "The queue delivers its oldest dead letters again. Other groups do not get them."),
+    h("p", {}, `The ${noun} delivers its oldest dead letters again. Other groups do not get them.`),
     field(`Number of dead letters, up to ${number(available)}`, count),
     confirmButton("Redrive", confirm),
   );

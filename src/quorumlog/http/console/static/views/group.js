@@ -35,7 +35,7 @@ export async function groupView(page) {
   if (sources.length) offered.push(tab("Dead letters", "dead-letters"));
   const views = {
     members: () => membersTab(page),
-    "dead-letters": () => deadLettersTab(page, sources),
+    "dead-letters": () => deadLettersTab(page, sources, group.kind),
   };
   const view = current === "members" || current === "dead-letters" ? views[current] : null;
   return [
@@ -49,13 +49,15 @@ export async function groupView(page) {
 }
 
 /**
- * Returns the topics of a queue whose dead letters the user may read.
+ * Returns the topics of a queue whose dead letters the user may read. The dead-letter topics of a
+ * consumer group can have any name, so only the list tells that.
  * @param {Page} page
  * @param {Group} group
  */
 async function readableDeadLetters({ signal }, group) {
+  if (group.kind !== "queue") return Object.keys(group.dead_letters);
   const readable = [];
-  for (const topic of group.kind === "queue" ? topicsOf(group) : []) {
+  for (const topic of topicsOf(group)) {
     const resource = `topic:${deadLetterTopic(topic, group.name)}`;
     if (await allowed(signal, ["read", resource])) readable.push(topic);
   }
@@ -132,7 +134,10 @@ function summary(group) {
     ["Oldest unfinished", age(oldestS(group))],
     ["Members", number(group.members.length)],
   ];
-  if (group.kind === "queue") shown.push(["Dead letters", number(deadLetters(group))]);
+  if (group.kind === "queue" || Object.keys(group.dead_letters).length)
+    shown.push(["Dead letters", number(deadLetters(group))]);
+  const waiting = group.partitions.reduce((sum, each) => sum + each.waiting, 0);
+  if (group.kind !== "queue" && waiting) shown.push(["Redriven, unfinished", number(waiting)]);
   const blocked = group.partitions.filter((each) => each.is_blocked).length;
   if (blocked) shown.push(["Blocked partitions", number(blocked)]);
   return figures(shown);
