@@ -9,6 +9,7 @@ from quorumlog import types
 from quorumlog.broker.limits import Limits
 from quorumlog.client import defaults
 from quorumlog.client.consuming import budget, topic_finder
+from quorumlog.client.groups.letters import redriving
 from quorumlog.client.producing import deduplication
 from quorumlog.eventstore import limits as events
 from quorumlog.eventstore.aggregates import cache
@@ -74,6 +75,7 @@ CONSTANTS: dict[str, list[float]] = {
     "undelivered transactions of a table": [tables.MAX_PENDING_TRANSACTIONS],
     "unfinished jobs of a partition": [queue_state.MAX_UNFINISHED, queue_state.MAX_PENDING],
     "dead letters on the way to their topic": [dead_letters.MAX_BACKLOG],
+    "redriven, unfinished records of a consumer group": [redriving.MAX_REDRIVEN],
     "id for `append_once`": [deduplication.MAX_ID_BYTES],
     "command or result of a state machine": [machine.MAX_COMMAND_BYTES],
     "remembered results": [requests.MAX_REQUESTS, requests.MAX_BYTES],

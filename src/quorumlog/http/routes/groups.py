@@ -133,7 +133,7 @@ async def reset_group(call: Call) -> object:
     "GET",
     f"{_PATH}/dead-letters",
     *(_GROUP, TOPIC, _FROM, _SOURCE, LIMIT, *FORM),
-    needs=["Tables/Get", "Log/Fetch"],
+    needs=["Tables/Get", "Tables/List", "Log/Fetch"],
     reads=lambda call: call.client.group(call[_GROUP])._letter_topic(
         call[TOPIC], call[_FROM], call[_SOURCE]
     ),
@@ -167,7 +167,7 @@ async def list_dead_letters(call: Call) -> object:
     f"{_PATH}/redrive",
     _GROUP,
     members=[TOPIC, _COUNT],
-    needs=["Tables/Get", "Tables/Write"],
+    needs=["Tables/Get", "Tables/List", "Tables/Write"],
     returns=object_of("Redriven", group=STRING, topic=STRING, redriven=INTEGER),
 )
 async def redrive(call: Call) -> object:

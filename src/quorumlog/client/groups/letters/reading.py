@@ -1,7 +1,7 @@
 """Finds and reads the dead letters of a group in topics that others may share."""
 
 from collections import OrderedDict
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
@@ -19,6 +19,8 @@ from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.runtime.pacer import Pacer
 
 FETCH_BYTES: Final = 256 * 1024
+_MAX_GAP: Final = 500
+"""Passing more records than this costs more than another fetch."""
 MAX_COPY_DISTANCE: Final = 100_000
 """A second dead letter of a record is recognized within this number of dead letters."""
 
@@ -92,6 +94,23 @@ async def records_in(
                 await pacer.pace()
                 yield record
             offset = batch.next_offset
+
+
+async def records_at(
+    services: GroupServices, dead: Source, topic_id: TopicId, offsets: Sequence[int]
+) -> AsyncGenerator[ConsumedRecord, None]:
+    """As :func:`records_in`, for ascending ``offsets`` between which others may have many records."""
+    wanted = set(offsets)
+    first = 0
+    for index, offset in enumerate(offsets, 1):
+        if index < len(offsets) and offsets[index] - offset <= _MAX_GAP:
+            continue
+        near = range(offsets[first], offset + 1)
+        first = index
+        async with aclosing(records_in(services, dead, topic_id, near)) as records:
+            async for record in records:
+                if record.offset in wanted:
+                    yield record
 
 
 async def letters_in(
