@@ -1,7 +1,7 @@
 """Converts fetched batches to the records of ``plain.proto``, in short steps."""
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorumlog.broker.response_memory import (
@@ -60,6 +60,12 @@ class PlainRecords(NamedTuple):
         first = PlainRecords(self.partition, self.offsets[count], self.offsets[:count], encoded)
         rest = self._replace(offsets=self.offsets[count:], encoded=self.encoded[len(encoded) :])
         return first, rest
+
+    def encode_only(self, offsets: Container[int]) -> bytes:
+        """Return ``encoded`` without the records at other offsets."""
+        records = zip(self.offsets, EncodedBatch.FromString(self.encoded).records[:], strict=True)
+        kept = [record for offset, record in records if offset in offsets]
+        return EncodedBatch(records=kept).SerializeToString()
 
     def within(self, max_bytes: int) -> "PlainRecords | None":
         """Return some of the first records with at most this size, or None."""

@@ -51,6 +51,8 @@ class ReadServices(NamedTuple):
 class _Ready(NamedTuple):
     records: PlainRecords
     resume: Callable[[], None]
+    shared_bytes: int = 0
+    """What it counts in ``TopicReader._shared``."""
 
 
 class TopicReader:
@@ -78,12 +80,14 @@ class TopicReader:
         """Where each partition continues after the records that were taken."""
         self._ends: dict[int, int] = {}
         self._has_dropped = False
-        self._waiting: set[Tail] = set()
-        self._ready: deque[_Ready] = deque()
+        self._reading: dict[int, asyncio.Task[None]] = {}
+        self._waiting: dict[int, Tail] = {}
+        self._ready: dict[int, _Ready] = {}
+        """In the order of the partitions' turns."""
         self._held_back: list[Callable[[], None]] = []
         """Resumes the partitions that could not read ahead."""
         self._shared = Hold(self._memory)
-        """Counts the records from shared fetches until they are taken."""
+        """Counts the ready records that no task holds, as those from shared fetches."""
         self._error: Exception | None = None
         self._wakeup = Wakeup()
         self._tasks = Tasks()
@@ -93,34 +97,28 @@ class TopicReader:
         if self._shares_tails:
             self._tails.add_reader(self._topic_id, partition)
         if not self._has_dropped:
-            self._tasks.start(self._run(partition, start), "read")
+            self._start(partition, start)
 
     def drop(self) -> None:
-        """Free the records that are not taken, and read nothing until the next :meth:`take`."""
+        """Free the records that are not taken, and read nothing until records are asked for."""
         self._has_dropped = True
         self._error = None  # it comes again, after the records before it
-        for tail in self._waiting:
+        for tail in self._waiting.values():
             self._tails.cancel(tail, self._receive)
         self._waiting.clear()
         self._ready.clear()
         self._held_back.clear()
         self._shared.release()
+        self._reading.clear()
         self._tasks.cancel()
 
-    def rewind(self, partition: int, offset: int) -> None:
-        """After :meth:`drop`, for a reader that follows: return taken records again."""
-        self._unfinished[partition] = offset
-
-    async def take(self, *, has_heartbeats: bool = True) -> list[PlainRecords] | None:
+    async def take(self) -> list[PlainRecords] | None:
         """Return the records for one response, none when a heartbeat is due, or None at the end."""
-        if self._has_dropped:
-            self._has_dropped = False
-            for partition, start in self._unfinished.items():
-                self._tasks.start(self._run(partition, start), "read")
+        self._restart_if_dropped()
         while self._held_back:
             self._held_back.pop()()
         if not self._ready and self._error is None and not self._is_at_end():
-            await (self._wait_until_heartbeat() if has_heartbeats else self._wakeup.wait())
+            await self._wait_until_heartbeat()
         if self._ready:
             return self._take_ready()
         if self._error is not None:
@@ -133,6 +131,71 @@ class TopicReader:
             for partition in self._unfinished:
                 self._tails.remove_reader(self._topic_id, partition)
         await self._tasks.close()
+
+    # -- instead of `take`, for a follower that chooses among the partitions --------------------
+
+    def __contains__(self, partition: int) -> bool:
+        return partition in self._unfinished
+
+    def remove(self, partition: int) -> None:
+        """Stop reading the partition, if it is read, and free its records."""
+        if self._unfinished.pop(partition, None) is None:
+            return
+        if self._shares_tails:
+            self._tails.remove_reader(self._topic_id, partition)
+        if partition in self._reading:
+            self._reading.pop(partition).cancel()
+        if partition in self._waiting:
+            self._tails.cancel(self._waiting.pop(partition), self._receive)
+        if partition in self._ready:
+            self._count_shared(-self._ready.pop(partition).shared_bytes)
+
+    async def wait_for(self, is_wanted: Callable[[int], bool]) -> None:
+        """Wait until :meth:`peek` has records. Call :meth:`wake` when more is wanted."""
+        while self.peek(is_wanted) is None:
+            self._restart_if_dropped()
+            if self._error is not None:
+                raise self._error
+            await self._wakeup.wait()
+
+    def wake(self) -> None:
+        self._wakeup.notify()
+
+    def peek(self, is_wanted: Callable[[int], bool]) -> PlainRecords | None:
+        """Return the ready records of the wanted partition that has waited longest."""
+        return next((each.records for at, each in self._ready.items() if is_wanted(at)), None)
+
+    def advance(self, partition: int, rest: PlainRecords | None) -> None:
+        """Take the ready records of a partition up to ``rest``, which waits for its next turn."""
+        ready = self._ready.pop(partition)
+        del self._unfinished[partition]  # so that it is also the last to restart after a drop
+        if rest is not None:
+            self._unfinished[partition] = rest.offsets[0]
+            self._ready[partition] = ready._replace(records=rest)
+            return
+        self._unfinished[partition] = ready.records.next_offset
+        if self._error is None:
+            ready.resume()
+
+    def shrink(self, max_bytes: int) -> None:
+        """As :meth:`drop`, but keep the next records up to this size."""
+        records = self.peek(lambda _: True)
+        kept = None if records is None else records.within(max_bytes)
+        self.drop()
+        if kept is not None:
+            self._offer(kept, lambda: None, len(kept.encoded))
+
+    # -- ready records -------------------------------------------------------------------------
+
+    def _start(self, partition: int, start: Start | int) -> None:
+        self._reading[partition] = self._tasks.start(self._run(partition, start), "read")
+
+    def _restart_if_dropped(self) -> None:
+        if self._has_dropped:
+            self.drop()  # what `shrink` has kept is read again
+            self._has_dropped = False
+            for partition, start in self._unfinished.items():
+                self._start(partition, start)
 
     async def _wait_until_heartbeat(self) -> None:
         timer = asyncio.get_running_loop().call_later(self._limits.heartbeat_s, self._wakeup.notify)
@@ -148,20 +211,35 @@ class TopicReader:
         taken: list[PlainRecords] = []
         room_bytes = SMALL_BYTES
         reads_ahead = self._error is None and not self._memory.is_pool_full
-        while self._ready and (not taken or len(self._ready[0].records.encoded) <= room_bytes):
-            records, resume = self._ready.popleft()
+        for ready in list(self._ready.values()):
+            records = ready.records
+            if taken and len(records.encoded) > room_bytes:
+                break
+            del self._ready[records.partition]
             taken.append(records)
             self._unfinished[records.partition] = records.next_offset
             room_bytes -= len(records.encoded)
             if reads_ahead:
-                resume()
+                ready.resume()
             elif self._error is None:
-                self._held_back.append(resume)
+                self._held_back.append(ready.resume)
         return taken
 
-    def _offer(self, records: PlainRecords, resume: Callable[[], None]) -> None:
-        self._ready.append(_Ready(records, resume))
+    def _offer(
+        self, records: PlainRecords, resume: Callable[[], None], shared_bytes: int = 0
+    ) -> None:
+        self._count_shared(shared_bytes)
+        self._ready[records.partition] = _Ready(
+            records, partial(self._resume, resume, shared_bytes), shared_bytes
+        )
         self._wakeup.notify()
+
+    def _resume(self, resume: Callable[[], None], shared_bytes: int) -> None:
+        self._count_shared(-shared_bytes)
+        resume()
+
+    def _count_shared(self, added_bytes: int) -> None:
+        self._shared.keep(self._shared.size_bytes + added_bytes)
 
     def _fail(self, partition: int, error: Exception) -> None:
         """The error of one partition ends the read. Those of the others are dropped."""
@@ -170,24 +248,20 @@ class TopicReader:
 
     # -- the end of a partition ----------------------------------------------------------------
 
-    def _wait_at(self, partition: int, offset: int, taken_bytes: int = 0) -> None:
-        self._shared.keep(self._shared.size_bytes - taken_bytes)
+    def _wait_at(self, partition: int, offset: int) -> None:
         tail = Tail(self._topic, self._topic_id, partition, offset)
-        self._waiting.add(tail)
+        self._waiting[partition] = tail
         self._tails.wait(tail, self._receive)
 
     def _receive(self, tail: Tail, outcome: Outcome) -> None:
-        self._waiting.remove(tail)
+        del self._waiting[tail.partition]
         if outcome is None:
-            self._tasks.start(self._run(tail.partition, tail.offset), "read")
+            self._start(tail.partition, tail.offset)
         elif isinstance(outcome, Exception):
             self._fail(tail.partition, outcome)
         else:
-            size_bytes = len(outcome.encoded)
-            self._shared.keep(self._shared.size_bytes + size_bytes)
-            self._offer(
-                outcome, partial(self._wait_at, tail.partition, outcome.next_offset, size_bytes)
-            )
+            resume = partial(self._wait_at, tail.partition, outcome.next_offset)
+            self._offer(outcome, resume, len(outcome.encoded))
 
     # -- a backlog -----------------------------------------------------------------------------
 

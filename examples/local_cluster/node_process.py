@@ -17,7 +17,7 @@ from quorumlog.cli.node_command import serve_command
 from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import NodeFailed
 
-STOP_TIMEOUT_S: Final = 15.0
+STOP_TIMEOUT_S: Final = 30.0
 """A node exits within seconds after SIGTERM. One that does not exit in this time is killed."""
 
 _POLL_S: Final = 0.05

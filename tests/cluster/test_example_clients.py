@@ -42,6 +42,10 @@ class ExampleClient:
         self._process.stdin.write(line + "\n")
         self._process.stdin.flush()
 
+    def terminate(self) -> int:
+        self._process.terminate()
+        return self._process.wait(60)
+
     def read(self) -> list[str]:
         """Return a line ``PARTITION OFFSET VALUE`` for each record that was read."""
         assert self._process.poll() is None, self._output.read_text()
@@ -171,3 +175,23 @@ def test_a_client_resumes_the_streams_that_a_proxy_cuts_off(
             if offset == 25:
                 time.sleep(4)  # twice the idle timeout, so that the proxy closes the streams
         assert example.read() == [f"0 {offset} line" for offset in range(30)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 3000], ids=["idle", "busy"])
+@pytest.mark.parametrize("language", COMMANDS)
+def test_at_sigterm_a_member_commits_exactly_what_it_has_handled_and_leaves(
+    cluster: LocalCluster, client: Client, tmp_path: Path, language: str, count: int
+) -> None:
+    if not COMMANDS[language][0].exists():
+        pytest.skip("it is not built: run examples/clients/build.sh")
+    topic = client.create_topic(f"stop-{language}-{count}").name
+    with client.producer(topic) as producer:
+        producer.send_many([(b"k", b"line")] * count)
+    store = client.event_store(f"{language}-{topic}-events")
+    with started(language, cluster.servers, topic, tmp_path / "output") as example:
+        store.wait_for(stream="line-0-0", timeout_s=60)
+        assert example.terminate() == (143 if language == "java" else 0)
+    group = client.group(f"{language}-{topic}").describe()
+    assert not group.members
+    assert group.lag == count - len(list(store.read_all()))

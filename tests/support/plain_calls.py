@@ -56,6 +56,13 @@ class PlainMember:
             self.attempts += response.attempts
         return records
 
+    async def until_stopped(self):
+        """Return the records that arrive before the node confirms a stop."""
+        records = []
+        while not (response := await self.call.read()).is_stopped:
+            records += response.records
+        return records
+
     async def end(self):
         while await self.call.read() is not grpc.aio.EOF:
             pass

@@ -30,9 +30,13 @@ _NO_NEW_CODECS = "Below level 0.4, no batch has a codec that depends on it."
 _NO_USAGE = "The response has no size and no rates, which means unknown."
 _ONE_PAGE = "The response has everything, and names no further page."
 _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no node reads it."
+_USES_ATTEMPTS = "The job uses an attempt. A refusal would end the call, so that all jobs use one."
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
 
 HARMLESS = {
+    "quorumlog.v1.JoinGroupRequest.stop": _USES_ATTEMPTS,
+    "quorumlog.v1.JoinGroupRequest.Failure.retry_later": _USES_ATTEMPTS,
+    "quorumlog.v1.JoinGroupRequest.Join.partition_window": "The member's window still applies.",
     "quorumlog.v1.PartitionRecovery.sets_loss_guard": _OF_THE_PLAN,
     "quorumlog.v1.AppendKeyedRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,

@@ -17,7 +17,14 @@ from quorumlog.client.consuming import topic_finder
 from quorumlog.client.routing import older_nodes
 from quorumlog.client.routing.one_cluster import OneCluster
 from quorumlog.eventstore import NewEvent
-from upgrade.release import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, environment_of
+from upgrade.release import (
+    RELEASE_0_1,
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    environment_of,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -58,6 +65,31 @@ def test_a_node_of_release_0_5_ignores_seen_offsets_and_gets_no_loss_guard(tmp_p
         for expected in None, 0:
             store.append("a", NewEvent(1, "e"), expected=expected)
         assert len(store.load("a")) == 2
+
+
+def test_postponed_jobs_wait_with_release_0_6_which_ignores_their_delay(tmp_path):
+    def postpone(queue, value, delay_s):
+        job = queue.get(30)
+        assert (job.value, job.attempt) == (value, 1)
+        job.retry_later(delay_s)
+
+    listen = free_address()
+    with running(tmp_path, RELEASE_0_6, listen), Client(listen) as client:
+        client.create_topic("t")
+        with client.producer("t") as producer:
+            producer.send_many([(b"a", b"a"), (b"b", b"b")])
+        with client.queue("t", "q", max_attempts=1) as queue:
+            postpone(queue, b"a", 3600)
+            postpone(queue, b"b", 0.01)
+            postpone(queue, b"b", 3600)
+    # The close has given both back. This release stores the delay, and the earlier one reads it.
+    for commit, value in ((None, b"a"), (RELEASE_0_6, b"b")):
+        with (
+            running(tmp_path, commit, listen),
+            Client(listen) as client,
+            client.queue("t", "q", max_attempts=1) as queue,
+        ):
+            postpone(queue, value, 3600)
 
 
 def test_a_node_of_release_0_1_is_left_as_it_was(tmp_path, capsys):

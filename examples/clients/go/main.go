@@ -13,7 +13,9 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"quorumlog/examples/client/quorumlogv1"
 )
@@ -46,7 +48,9 @@ func main() {
 func recordEvents(ctx context.Context, addresses []string, topic, group, store string) {
 	nodes := connect(addresses)
 	join := &quorumlogv1.JoinGroupRequest_Join{Topic: topic, Group: group}
-	log.Fatal(Consume(ctx, connect(addresses), join, func(record *quorumlogv1.Record) {
+	untilSignal, cancel := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer cancel()
+	err := Consume(untilSignal, connect(addresses), join, func(record *quorumlogv1.Record) {
 		stream := fmt.Sprintf("line-%d-%d", record.Partition, record.Offset)
 		// A record that is delivered again gives the same id, so its event is stored once.
 		id := fmt.Sprintf("%x", md5.Sum([]byte(stream)))
@@ -54,7 +58,11 @@ func recordEvents(ctx context.Context, addresses []string, topic, group, store s
 		if _, err := AppendEvents(ctx, nodes, store, stream, -1, event); err != nil {
 			log.Fatal(err)
 		}
-	}))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	os.Exit(0)
 }
 
 func connect(addresses []string) *Nodes {

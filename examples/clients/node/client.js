@@ -100,20 +100,32 @@ function follow (nodes, topic, handle) {
   })
 }
 
-/** Calls `handle` with this member's share of the records, at least once. `nodes` has the `GroupService`. Does not end. */
-function consume (nodes, join, handle) {
+/**
+ * Calls `handle` with this member's share of the records, at least once. `nodes` has the `GroupService`. When `signal` is
+ * aborted, it finishes the present record and leaves the group.
+ */
+function consume (nodes, join, handle, signal) {
   return nodes.try(async client => {
+    if (signal?.aborted) return
     const stream = client.JoinGroup()
     let finished = 0
-    const acknowledge = () => stream.write({ ackThrough: finished })
+    let isHandling = false
+    const acknowledge = () => {
+      if (stream.writableEnded) return
+      if (signal?.aborted && !isHandling) stream.end({ ackThrough: finished, stop: true })
+      else stream.write({ ackThrough: finished })
+    }
     const heartbeat = setInterval(acknowledge, 1000)
     try {
       stream.write({ join })
       for await (const { records, firstId } of stream) {
+        isHandling = true
         for (const [index, record] of records.entries()) {
+          if (signal?.aborted) break
           await handle(record)
           finished = Number(firstId) + index
         }
+        isHandling = false
         nodes.respondedAt = Date.now()
         acknowledge()
       }

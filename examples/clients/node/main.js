@@ -19,7 +19,7 @@ async function main () {
     console.log(`${record.partition} ${record.offset} ${record.value}`)
   }).catch(fail)
 
-  if (group) recordEvents(addresses, topic, group, store).catch(fail)
+  if (group) recordEvents(addresses, topic, group, store).then(() => process.exit(), fail)
 
   const producer = new Producer(new Nodes(addresses))
   for await (const line of readline.createInterface({ input: process.stdin })) {
@@ -30,13 +30,15 @@ async function main () {
 
 function recordEvents (addresses, topic, group, store) {
   const events = new Nodes(addresses, EventService)
+  const stop = new AbortController()
+  for (const name of ['SIGINT', 'SIGTERM']) process.once(name, () => stop.abort())
   return consume(new Nodes(addresses, GroupService), { topic, group }, record => {
     const stream = `line-${record.partition}-${record.offset}`
     // A record that is delivered again gives the same id, so its event is stored once.
     const id = createHash('md5').update(stream).digest('hex')
     const event = { id, type: 'received', data: Buffer.from(JSON.stringify({ bytes: record.value?.length ?? 0 })) }
     return events.call('AppendEvents', { topic: store, stream, expectedVersion: -1, events: [event] })
-  })
+  }, stop.signal)
 }
 
 function fail (error) {

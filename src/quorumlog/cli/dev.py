@@ -24,7 +24,7 @@ KAFKA_PORT_ABOVE: Final = 1692
 """9092 for 7400. Ports that are in use are skipped."""
 
 RESTART_AFTER_S: Final = 2.0
-STOP_TIMEOUT_S: Final = 10.0
+STOP_TIMEOUT_S: Final = 30.0
 READY_TIMEOUT_S: Final = 60.0
 EARLY_EXIT_S: Final = 5.0
 EARLY_EXITS_LIMIT: Final = 3

@@ -14,11 +14,14 @@ from quorumlog.api.reading.topic_reader import ReadServices
 from quorumlog.broker.response_memory import CallHold
 from quorumlog.errors import (
     AssignmentLost,
+    Closed,
     InvalidArgument,
     LeaseEnded,
     Unavailable,
 )
+from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S
 from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime import checks
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import Tasks
@@ -36,7 +39,7 @@ class Membership(Protocol):
     """The node's side of a member. A *receipt* is what it keeps of a record that it has sent."""
 
     async def serve(self) -> None:
-        """Join the group, and send records until this is cancelled."""
+        """Join the group, call ``MemberStream.begin``, and stay until this is cancelled."""
 
     def accept(self, receipts: Sequence[Any]) -> None: ...
 
@@ -65,6 +68,11 @@ async def first_request(requests: AsyncIterator[pb.JoinGroupRequest]) -> pb.Join
     raise InvalidArgument("the call must begin with a request that has only `join`")
 
 
+def postponement_s(failure: pb.JoinGroupRequest.Failure) -> float:
+    """The delay of a failure with ``retry_later``. Without any, an outage would be a busy loop."""
+    return delay_ms("the delay", failure.delay_ms / 1000) / 1000 or DEFAULT_RETRY_DELAY_S
+
+
 class MemberStream:
     """What the task of the call and the tasks of its membership share.
 
@@ -81,6 +89,8 @@ class MemberStream:
     ) -> None:
         if join.topic.endswith("*"):
             raise InvalidArgument("a member reads one topic, and no prefix: make a call for each")
+        if join.partition_window and join.HasField("queue"):
+            raise InvalidArgument("only a consumer group takes `partition_window`: omit it")
         window = join.window or (1 if join.HasField("queue") else _GROUP_WINDOW)
         timeout_ms = join.timeout_ms or _TIMEOUT_MS
         self.join = join
@@ -98,6 +108,9 @@ class MemberStream:
         self._requests = requests
         self._unsent: deque[EncodedResponse] = deque()
         self._has_joined = self._is_sending = self._is_ending = self._has_left = False
+        self._first_unsent_id = 1
+        self._delivering: asyncio.Task[None] | None = None
+        self._is_stopped = self._is_failing = False
         self._error: Exception | None = None
         self._changed = asyncio.Event()
         self._tasks = Tasks()
@@ -117,14 +130,25 @@ class MemberStream:
 
     def take_response(self) -> EncodedResponse:
         self._is_sending = self._has_joined = True
-        if self._unsent:
-            return self._unsent.popleft()
-        return EncodedResponse(b"", pb.JoinGroupResponse(first_id=self.next_id))
+        if not self._unsent:
+            return EncodedResponse(b"", self._response())
+        response = self._unsent.popleft()
+        self._first_unsent_id = self._unsent[0].others.first_id if self._unsent else self.next_id
+        return response
 
     def close(self) -> None:
         self.end()
         self._unsent.clear()
         self._hold.release()
+
+    # -- for a node that stops -----------------------------------------------------------------
+
+    async def drain(self, grace_s: float) -> None:
+        """Stop deliveries, wait up to ``grace_s`` for the acknowledgements, and end the member."""
+        self._stop_deliveries()
+        await self.until(lambda: self._is_ending or not self.unacknowledged, grace_s)
+        if not self._is_ending:
+            self.end(Closed("the gateway is closed"))
 
     # -- for the membership --------------------------------------------------------------------
 
@@ -138,6 +162,11 @@ class MemberStream:
         finally:
             await self._tasks.close()
             await membership.leave()
+
+    def begin(self, deliveries: Coroutine[Any, Any, None]) -> None:
+        """Confirm the membership, and run ``deliveries`` until the member or the node stops."""
+        self.send()
+        self._delivering = self.start(deliveries)
 
     def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Run a task until the member ends. Its error ends the member."""
@@ -164,22 +193,44 @@ class MemberStream:
         self._has_left = True
         self._notify()
 
+    def forget(self, is_void: Callable[[Any], bool]) -> None:
+        """Take these receipts out of the window. Their acknowledgements are then ignored."""
+        for id in [id for id, receipt in self.unacknowledged.items() if is_void(receipt)]:
+            del self.unacknowledged[id]
+        self._notify()
+
+    def withdraw(self) -> list[Any]:
+        """At the end, return the receipts of the records that cannot have caused it: those that
+        were never sent, or after a stop all."""
+        self._unsent = deque(each for each in self._unsent if not each.records)
+        first_id = 1 if self._is_stopped else self._first_unsent_id
+        return [receipt for id, receipt in self.unacknowledged.items() if id >= first_id]
+
+    @property
+    def free_count(self) -> int:
+        """The free part of the window."""
+        return self._window - len(self.unacknowledged)
+
     async def room(self) -> int:
         """Wait until records can be sent, and return how many."""
 
         def has_room() -> bool:
-            is_busy = self._is_sending or self._unsent
-            return not is_busy and len(self.unacknowledged) < self._window
+            is_busy = self._is_sending or self._unsent or self._is_failing
+            return not is_busy and self.free_count > 0
 
         await self.until(has_room)
-        return self._window - len(self.unacknowledged)
+        return self.free_count
 
     def send(self, records: bytes = b"", receipts: Sequence[object] = (), **fields: Any) -> None:
         """Queue a response with a receipt for each of the encoded ``records``."""
-        others = pb.JoinGroupResponse(first_id=self.next_id, **fields)
+        others = self._response(**fields)
         self.unacknowledged.update(enumerate(receipts, self.next_id))
         self.next_id += len(receipts)
-        if not records and self._unsent and self._unsent[-1].others.HasField("assignment"):
+        if (
+            "assignment" in fields
+            and self._unsent
+            and self._unsent[-1].others.HasField("assignment")
+        ):
             self._unsent.pop()  # so they do not pile up for a caller that does not read
         self._unsent.append(EncodedResponse(records, others))
         self._hold.keep(self._hold.size_bytes + len(records))
@@ -192,6 +243,15 @@ class MemberStream:
                 while not condition():
                     await self._changed.wait()
 
+    def _response(self, **fields: Any) -> pb.JoinGroupResponse:
+        return pb.JoinGroupResponse(first_id=self.next_id, is_stopped=self._is_stopped, **fields)
+
+    def _stop_deliveries(self) -> None:
+        if self._delivering is not None and not (self._is_stopped or self._is_ending):
+            self._is_stopped = True
+            self._delivering.cancel()
+            self.send()
+
     def _notify(self) -> None:
         self._changed.set()
         self._changed.clear()
@@ -201,6 +261,8 @@ class MemberStream:
         while (request := await self._next_request()) is not None:
             if request.ListFields():  # otherwise it is only a heartbeat
                 self._check(request)
+                if request.stop:
+                    self._stop_deliveries()
                 await self._acknowledge(request, membership)
                 self._notify()
         self.end()
@@ -220,6 +282,8 @@ class MemberStream:
             raise InvalidArgument("only the first request may have `join`")
         if len(request.ack_ids) + len(request.failures) > MAX_WINDOW:
             raise InvalidArgument(f"a request may name {MAX_WINDOW} records")
+        if any(failure.reject and failure.retry_later for failure in request.failures):
+            raise InvalidArgument("a failure must have `reject` or `retry_later`, not both")
         failed = [failure.id for failure in request.failures]
         highest = max(chain([request.ack_through], request.ack_ids[:], failed))
         if highest >= self.next_id:
@@ -229,11 +293,14 @@ class MemberStream:
 
     async def _acknowledge(self, request: pb.JoinGroupRequest, membership: Membership) -> None:
         pending = self.unacknowledged
+        # A record that is sent between these steps could overtake one that a later step postpones.
+        self._is_failing = True
         for failure in request.failures:
             if failure.id in pending:
                 membership.fail(pending[failure.id], failure)
                 del pending[failure.id]
                 await defer_if_long(Work.REQUEST)
+        self._is_failing = False
         ids = [*takewhile(request.ack_through.__ge__, pending), *request.ack_ids[:]]
         for first in range(0, len(ids), _ACKS_PER_STEP):
             await defer_if_long(Work.REQUEST)

@@ -5,15 +5,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.broker.response_memory import LATE_S, SMALL_BYTES, CallHold, Hold, ResponseMemory
+from quorumlog.broker.response_memory import LATE_S, SMALL_BYTES, CallHold, Hold
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.groups.jobs import rejected, released
+from quorumlog.client.groups.jobs import postponed, rejected, released
 from quorumlog.client.groups.relayed import RelayedJob, relay_session
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Session
 from quorumlog.errors import AssignmentLost
-from quorumlog.gateway.member_stream import MemberStream
+from quorumlog.gateway.member_stream import MemberStream, postponement_s
 from quorumlog.protocol._pb import plain_pb2 as pb
-from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.types import given_time_ms
 
 _MAX_ATTEMPTS: Final = 5
@@ -42,15 +42,9 @@ class QueueMember:
         if session is None:
             raise AssignmentLost(self._queue.group)
         relay_session(session)
-        session.budget = _ReadAhead(self._stream.memory)
-        self._stream.start(session.raise_at_end())
-        self._stream.send()
-        while True:
-            room = await self._stream.room()
-            if session.received:
-                await defer(Work.READ)
-            with CallHold(self._stream.memory, kind="plain") as hold:
-                await self._send(session, room, hold)
+        session.budget = _ReadAhead(self._stream)
+        self._stream.begin(self._deliver(session))
+        await session.raise_at_end()
 
     def accept(self, receipts: Sequence[RelayedJob]) -> None:
         for job in receipts:
@@ -59,13 +53,31 @@ class QueueMember:
     def fail(self, receipt: RelayedJob, failure: pb.JoinGroupRequest.Failure) -> None:
         if failure.reject:
             receipt.settle(rejected(failure.reason))
+        elif failure.retry_later:
+            receipt.settle(postponed(postponement_s(failure)))
         else:
             receipt.settle(released(failure.delay_ms / 1000, failure.reason))
 
     async def leave(self) -> None:
-        await self._queue.close()
+        try:
+            for job in self._stream.withdraw():
+                job.settle(GIVEN_BACK)
+                await defer_if_long(Work.REQUEST)
+        finally:
+            await self._queue.close()
         if self._session is not None and self._session.has_lost_outcomes:
             raise AssignmentLost(self._queue.group)
+
+    async def _deliver(self, session: Session) -> None:
+        try:
+            while True:
+                room = await self._stream.room()
+                if session.received:
+                    await defer(Work.READ)
+                with CallHold(self._stream.memory, kind="plain") as hold:
+                    await self._send(session, room, hold)
+        finally:
+            session.stop_receiving()
 
     async def _take(self, session: Session, hold: Hold) -> RelayedJob:
         """Wait for a job without memory. If there is none for it, give it back, which is no
@@ -103,14 +115,20 @@ class QueueMember:
 class _ReadAhead:
     """The ``ReadAheadBudget`` of a member. A job keeps its whole response in memory."""
 
-    def __init__(self, memory: ResponseMemory) -> None:
-        self._memory = memory
-        self._hold = Hold(memory)
+    def __init__(self, stream: MemberStream) -> None:
+        self._stream = stream
+        self._memory = stream.memory
+        self._hold = Hold(stream.memory)
         self._sizes: dict[int, int] = {}
 
     def has_room(self) -> bool:
         is_node_short = self._memory.used_bytes >= self._memory.limit_bytes // 2
         return self._hold.size_bytes < _READ_AHEAD_BYTES and not is_node_short
+
+    def further_count(self) -> int:
+        """Each request doubles the member's jobs, up to its window. If idle members asked for their
+        whole windows, a burst would bring each a full response, whatever memory is left."""
+        return min(len(self._stream.unacknowledged), self._stream.free_count - 1)
 
     def add(self, sequence: int, size_bytes: int) -> None:
         self._sizes[sequence] = size_bytes

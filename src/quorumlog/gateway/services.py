@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 NewClient = Callable[[Credentials, float], "AsyncClient"]
 """Returns a client that acts for a caller, with this timeout for its calls."""
 
+_DRAIN_S: Final = 15.0
+"""With the other steps of a node's stop, this is less than the 30 s of a Kubernetes container."""
 _IDLE_SESSIONS: Final = 64
 _MODULES: Final = ("events", "group_member", "queue_member")
 
@@ -54,7 +56,7 @@ class GatewayServices:
         self._sessions = Pool(self._open_session, self._close_session, _IDLE_SESSIONS)
         self._members: dict[MemberStream, None] = {}
         self._tasks = Tasks()
-        self._is_loaded = self._is_closed = False
+        self._is_loaded = self._is_draining = self._is_closed = False
 
     async def JoinGroup(
         self, duplex: AsyncIterable[pb.JoinGroupRequest], caller: Caller
@@ -62,6 +64,8 @@ class GatewayServices:
         requests = aiter(duplex)
         join = await first_request(requests)
         credentials = await self._prepare(caller)
+        if self._is_draining:
+            raise Closed("the gateway is closed")
         if len(self._members) >= MAX_MEMBERS:
             raise Overloaded(
                 f"this node serves {MAX_MEMBERS} members, which is the limit: use another node"
@@ -98,14 +102,21 @@ class GatewayServices:
                     yield response
                     del response  # the next one may wait for memory
 
+    async def drain(self) -> None:
+        """Let the members finish their records and leave. Their handlers may still use events."""
+        await self._end_members(_DRAIN_S)
+
     async def close(self) -> None:
         """Let the members commit and leave. Call this while the node still serves calls."""
         self._is_closed = True
-        for stream in self._members:
-            stream.end(Closed("the gateway is closed"))
-        await self._tasks.clean_up()
+        await self._end_members(0.0)
         await asyncio.gather(*(each.client.close() for each in self._sessions.items.values()))
         await self._tasks.close()
+
+    async def _end_members(self, grace_s: float) -> None:
+        self._is_draining = True
+        await asyncio.gather(*(stream.drain(grace_s) for stream in self._members))
+        await self._tasks.clean_up()
 
     async def _prepare(self, caller: Caller) -> Credentials:
         """Return the credentials for the calls on behalf of ``caller``."""

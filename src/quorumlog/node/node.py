@@ -201,7 +201,7 @@ class Node(KeepsFormerNames):
             "this node",
             acquire=self._acquire,
             begin=self._begin,
-            linger=self._await_successors,
+            linger=self._linger,
             hand_over=self._leave_cluster,
             closed=lambda: _log.info("node_stopped", node=self.node_id),
         )
@@ -671,12 +671,17 @@ class Node(KeepsFormerNames):
         self._lifecycle.check()
 
     async def close(self) -> None:
-        """Transfer leaderships to other nodes, flush and stop, within seconds.
+        """Transfer leaderships to other nodes, flush and stop, within seconds. Members of
+        ``JoinGroup`` first get up to 15 s for their unacknowledged records.
 
         Does nothing if the node is not running. If this call is cancelled, the node still stops,
         and the next call waits for it.
         """
         await self._lifecycle.close()
+
+    async def _linger(self) -> None:
+        if self.failure is None:
+            await asyncio.gather(self._await_successors(), self._server.gateway.drain())
 
     async def _await_successors(self) -> None:
         loop = asyncio.get_running_loop()

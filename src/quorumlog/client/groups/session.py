@@ -82,6 +82,9 @@ class ReadAheadBudget(Protocol):
 
     def has_room(self) -> bool: ...
 
+    def further_count(self) -> int:
+        """How many more records a waiting handler takes along with its first."""
+
     def add(self, sequence: int, size_bytes: int) -> None: ...
 
     def release_before(self, sequence: int) -> None: ...
@@ -170,10 +173,7 @@ class Session:
 
     async def _receive(self) -> None:
         while True:
-            count = self._waiting() - len(self.received)
-            ahead = self._recently_settled()
-            if self.budget is None or self.budget.has_room():
-                count += ahead
+            count = self._wanted_count()
             if count <= 0:
                 self._wants.clear()
                 await self._wants.wait()
@@ -200,6 +200,15 @@ class Session:
                 self._on_records()
                 await asyncio.sleep(0)  # the handlers take their records first
             del response  # the next request may be far away
+
+    def _wanted_count(self) -> int:
+        waiting, ahead = self._waiting(), self._recently_settled()
+        if self.budget is not None:
+            if not self.budget.has_room():
+                ahead = 0
+            elif waiting:
+                ahead = max(ahead, self.budget.further_count())
+        return waiting + ahead - len(self.received)
 
     def _recently_settled(self) -> int:
         """Update ``_ahead`` from the recent outcomes, and return it."""

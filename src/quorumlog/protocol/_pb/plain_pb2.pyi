@@ -178,22 +178,24 @@ class CommitCheckpointResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class JoinGroupRequest(_message.Message):
-    __slots__ = ("join", "ack_through", "ack_ids", "failures")
+    __slots__ = ("join", "ack_through", "ack_ids", "failures", "stop")
     class Join(_message.Message):
-        __slots__ = ("topic", "group", "queue", "latest", "window", "timeout_ms")
+        __slots__ = ("topic", "group", "queue", "latest", "window", "timeout_ms", "partition_window")
         TOPIC_FIELD_NUMBER: _ClassVar[int]
         GROUP_FIELD_NUMBER: _ClassVar[int]
         QUEUE_FIELD_NUMBER: _ClassVar[int]
         LATEST_FIELD_NUMBER: _ClassVar[int]
         WINDOW_FIELD_NUMBER: _ClassVar[int]
         TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+        PARTITION_WINDOW_FIELD_NUMBER: _ClassVar[int]
         topic: str
         group: str
         queue: JoinGroupRequest.Queue
         latest: bool
         window: int
         timeout_ms: int
-        def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., queue: _Optional[_Union[JoinGroupRequest.Queue, _Mapping]] = ..., latest: bool = ..., window: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+        partition_window: int
+        def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., queue: _Optional[_Union[JoinGroupRequest.Queue, _Mapping]] = ..., latest: bool = ..., window: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., partition_window: _Optional[int] = ...) -> None: ...
     class Queue(_message.Message):
         __slots__ = ("max_attempts", "ordered")
         MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -202,28 +204,32 @@ class JoinGroupRequest(_message.Message):
         ordered: bool
         def __init__(self, max_attempts: _Optional[int] = ..., ordered: bool = ...) -> None: ...
     class Failure(_message.Message):
-        __slots__ = ("id", "reason", "delay_ms", "reject")
+        __slots__ = ("id", "reason", "delay_ms", "reject", "retry_later")
         ID_FIELD_NUMBER: _ClassVar[int]
         REASON_FIELD_NUMBER: _ClassVar[int]
         DELAY_MS_FIELD_NUMBER: _ClassVar[int]
         REJECT_FIELD_NUMBER: _ClassVar[int]
+        RETRY_LATER_FIELD_NUMBER: _ClassVar[int]
         id: int
         reason: str
         delay_ms: int
         reject: bool
-        def __init__(self, id: _Optional[int] = ..., reason: _Optional[str] = ..., delay_ms: _Optional[int] = ..., reject: bool = ...) -> None: ...
+        retry_later: bool
+        def __init__(self, id: _Optional[int] = ..., reason: _Optional[str] = ..., delay_ms: _Optional[int] = ..., reject: bool = ..., retry_later: bool = ...) -> None: ...
     JOIN_FIELD_NUMBER: _ClassVar[int]
     ACK_THROUGH_FIELD_NUMBER: _ClassVar[int]
     ACK_IDS_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
+    STOP_FIELD_NUMBER: _ClassVar[int]
     join: JoinGroupRequest.Join
     ack_through: int
     ack_ids: _containers.RepeatedScalarFieldContainer[int]
     failures: _containers.RepeatedCompositeFieldContainer[JoinGroupRequest.Failure]
-    def __init__(self, join: _Optional[_Union[JoinGroupRequest.Join, _Mapping]] = ..., ack_through: _Optional[int] = ..., ack_ids: _Optional[_Iterable[int]] = ..., failures: _Optional[_Iterable[_Union[JoinGroupRequest.Failure, _Mapping]]] = ...) -> None: ...
+    stop: bool
+    def __init__(self, join: _Optional[_Union[JoinGroupRequest.Join, _Mapping]] = ..., ack_through: _Optional[int] = ..., ack_ids: _Optional[_Iterable[int]] = ..., failures: _Optional[_Iterable[_Union[JoinGroupRequest.Failure, _Mapping]]] = ..., stop: bool = ...) -> None: ...
 
 class JoinGroupResponse(_message.Message):
-    __slots__ = ("records", "first_id", "attempts", "assignment")
+    __slots__ = ("records", "first_id", "attempts", "assignment", "is_stopped")
     class Assignment(_message.Message):
         __slots__ = ("partitions",)
         PARTITIONS_FIELD_NUMBER: _ClassVar[int]
@@ -233,11 +239,13 @@ class JoinGroupResponse(_message.Message):
     FIRST_ID_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     ASSIGNMENT_FIELD_NUMBER: _ClassVar[int]
+    IS_STOPPED_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[Record]
     first_id: int
     attempts: _containers.RepeatedScalarFieldContainer[int]
     assignment: JoinGroupResponse.Assignment
-    def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., first_id: _Optional[int] = ..., attempts: _Optional[_Iterable[int]] = ..., assignment: _Optional[_Union[JoinGroupResponse.Assignment, _Mapping]] = ...) -> None: ...
+    is_stopped: bool
+    def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., first_id: _Optional[int] = ..., attempts: _Optional[_Iterable[int]] = ..., assignment: _Optional[_Union[JoinGroupResponse.Assignment, _Mapping]] = ..., is_stopped: bool = ...) -> None: ...
 
 class Event(_message.Message):
     __slots__ = ("id", "type", "data", "codec", "schema", "metadata", "correlation_id", "causation_id", "event_time_ms", "subject", "stream", "version", "position", "timestamp_ms")

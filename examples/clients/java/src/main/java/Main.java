@@ -5,7 +5,9 @@ import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 import java.util.HexFormat;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import quorumlog.v1.AppendEventsRequest;
 import quorumlog.v1.Event;
 import quorumlog.v1.EventServiceGrpc;
@@ -30,15 +32,29 @@ public final class Main {
         inBackground(() -> Follower.follow(new Nodes(addresses), topic, record -> System.out.printf(
                 "%d %d %s%n", record.getPartition(), record.getOffset(), record.getValue().toStringUtf8())));
         if (arguments.length == 4) {
-            Nodes nodes = new Nodes(addresses);
             var join = JoinGroupRequest.Join.newBuilder().setTopic(topic).setGroup(arguments[2]).build();
-            inBackground(() -> Member.consume(new Nodes(addresses), join, record -> appendEvent(nodes, arguments[3], record)));
+            inBackground(() -> recordEvents(addresses, join, arguments[3]));
         }
 
         Producer producer = new Producer(new Nodes(addresses));
         BufferedReader lines = new BufferedReader(new InputStreamReader(System.in));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
             producer.append(topic, List.of(Record.newBuilder().setValue(ByteString.copyFromUtf8(line)).build()));
+        }
+    }
+
+    private static void recordEvents(List<String> addresses, JoinGroupRequest.Join join, String store) throws InterruptedException {
+        Nodes nodes = new Nodes(addresses);
+        var stop = new AtomicBoolean();
+        var left = new CompletableFuture<Void>();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+            stop.set(true);
+            left.join();
+        }));
+        try {
+            Member.consume(new Nodes(addresses), join, record -> appendEvent(nodes, store, record), stop::get);
+        } finally {
+            left.complete(null);
         }
     }
 

@@ -1,0 +1,175 @@
+"""Sends the records of its partitions to a member of a consumer group.
+
+Partitions with records take turns at the free part of the window. Each is in one of these states:
+
+=========  ==========================================  =====================================
+state      when                                        its reader
+=========  ==========================================  =====================================
+open       otherwise                                   reads from the first unsent offset
+full       ``partition_window`` records are pending    stops after a moment, to free memory
+paused     the caller has postponed one of its records stops until the delay is over
+revoked    it is about to move                         stops
+=========  ==========================================  =====================================
+"""
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Literal, NamedTuple
+
+from quorumlog.api.reading.plain_records import PlainRecords
+from quorumlog.api.reading.topic_reader import TopicReader
+from quorumlog.broker.response_memory import SMALL_BYTES, SPARE_S
+from quorumlog.errors import Overloaded
+from quorumlog.gateway.member_stream import MemberStream
+from quorumlog.gateway.unsent_offsets import Run, UnsentOffsets
+from quorumlog.partition.values import At
+
+MAX_GAPS: Final = 100_000
+"""Separate ranges of postponed records. Each partition of a member has an equal share."""
+
+_State = Literal["open", "full", "paused", "revoked"]
+
+
+@dataclass(slots=True, eq=False)
+class Partition:
+    """One assignment of a partition.
+
+    Attributes:
+        pending: the number of its records that are sent and not acknowledged.
+        timer: stops the reader of a full partition, or opens a paused one.
+    """
+
+    number: int
+    unsent: UnsentOffsets
+    pending: int = 0
+    state: _State = "open"
+    timer: asyncio.TimerHandle | None = None
+
+    def enter(self, state: _State, timer: asyncio.TimerHandle | None = None) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        self.state, self.timer = state, timer
+
+
+class Receipt(NamedTuple):
+    """It is the same for all records of a run."""
+
+    partition: Partition
+    first_id: int
+    run: Run
+
+    def span(self, id: int) -> range:
+        return self.run.span(id - self.first_id)
+
+
+class PartitionFeed:
+    """The partitions of one member, and their reader."""
+
+    def __init__(
+        self, stream: MemberStream, reader: TopicReader, on_progress: Callable[[], None]
+    ) -> None:
+        self.partitions: dict[int, Partition] = {}
+        self._stream = stream
+        self._reader = reader
+        self._on_progress = on_progress
+        self._loop = asyncio.get_running_loop()
+
+    async def run(self) -> None:
+        stream, reader = self._stream, self._reader
+        try:
+            while True:
+                await reader.wait_for(self._is_open)
+                # A few records stay, or each acknowledgement would cost the read of a batch.
+                with stream.memory.spare(partial(reader.shrink, stream.kept_bytes)):
+                    await self._send_ready()
+        finally:
+            reader.drop()
+
+    def add(self, number: int, unsent: UnsentOffsets) -> None:
+        self.partitions[number] = Partition(number, unsent)
+        self._open(self.partitions[number])
+
+    def revoke(self, partition: Partition) -> None:
+        partition.enter("revoked")
+        self._reader.remove(partition.number)
+
+    def accept(self, receipts: Sequence[Receipt]) -> None:
+        for partition, _, _ in receipts:
+            partition.pending -= 1
+            if partition.state == "full":
+                self._open(partition)
+
+    def postpone(self, partition: Partition, span: range, delay_s: float) -> None:
+        """Pause the partition, and then send this record before any later one."""
+        max_gaps = MAX_GAPS // len(self.partitions)
+        if partition.unsent.gap_count >= max_gaps:
+            raise Overloaded(
+                f"partition {partition.number} has {max_gaps} separate ranges of postponed "
+                "records, which is the limit: join again, and use a smaller window"
+            )
+        partition.unsent.put_back(span)
+        partition.pending -= 1
+        if partition.state == "revoked":
+            return
+        due_s = self._loop.time() + delay_s
+        if partition.state == "paused" and partition.timer is not None:
+            due_s = max(due_s, partition.timer.when())
+        partition.enter("paused", self._loop.call_at(due_s, self._open, partition))
+        self._reader.remove(partition.number)
+
+    async def close(self) -> None:
+        for partition in self.partitions.values():
+            self.revoke(partition)
+        await self._reader.aclose()
+
+    def _is_open(self, number: int) -> bool:
+        return self.partitions[number].state == "open"
+
+    def _open(self, partition: Partition) -> None:
+        partition.enter("open")
+        if partition.number not in self._reader:
+            self._reader.add(partition.number, At(partition.unsent.first))
+        self._reader.wake()
+
+    async def _send_ready(self) -> None:
+        """Send up to about ``SMALL_BYTES``. The time for that tells whether the caller is slow."""
+        sent_bytes = 0
+        while sent_bytes < SMALL_BYTES and self._reader.peek(self._is_open) is not None:
+            room = await self._stream.room()
+            records = self._reader.peek(self._is_open)
+            if records is not None:
+                sent_bytes += self._send(records, room)
+            del records  # the reader may drop them during the next wait
+
+    def _send(self, records: PlainRecords, room: int) -> int:
+        """Give a partition its turn, and return the size of the response."""
+        stream, reader = self._stream, self._reader
+        partition = self.partitions[records.partition]
+        limit = stream.join.partition_window
+        if limit:
+            room = min(room, limit - partition.pending)
+        runs = partition.unsent.take(records.offsets, records.next_offset, room)
+        passed, rest = records.split(bisect_left(records.offsets, partition.unsent.first))
+        if partition.unsent.first > records.next_offset:
+            # The finished records in between can be millions.
+            reader.remove(partition.number)
+            self._open(partition)
+        else:
+            reader.advance(partition.number, rest)
+        self._on_progress()  # it may have passed removed records
+        if not runs:
+            return 0
+        receipts: list[Receipt] = []
+        for run in runs:
+            receipts += [Receipt(partition, stream.next_id + len(receipts), run)] * len(run.offsets)
+        encoded = passed.encoded
+        if len(receipts) < len(passed.offsets):
+            encoded = passed.encode_only({offset for run in runs for offset in run.offsets})
+        stream.send(encoded, receipts)
+        partition.pending += len(receipts)
+        if partition.pending == limit:
+            partition.enter("full", self._loop.call_later(SPARE_S, reader.remove, partition.number))
+        return len(encoded)
