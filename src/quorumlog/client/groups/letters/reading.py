@@ -99,7 +99,7 @@ async def records_in(
 async def records_at(
     services: GroupServices, dead: Source, topic_id: TopicId, offsets: Sequence[int]
 ) -> AsyncGenerator[ConsumedRecord, None]:
-    """As :func:`records_in`, for ascending ``offsets`` between which others may have many records."""
+    """As :func:`records_in`, for ascending ``offsets`` that may be far apart."""
     wanted = set(offsets)
     first = 0
     for index, offset in enumerate(offsets, 1):
