@@ -75,7 +75,10 @@ CONSTANTS: dict[str, list[float]] = {
     "undelivered transactions of a table": [tables.MAX_PENDING_TRANSACTIONS],
     "unfinished jobs of a partition": [queue_state.MAX_UNFINISHED, queue_state.MAX_PENDING],
     "dead letters on the way to their topic": [dead_letters.MAX_BACKLOG],
-    "redriven, unfinished records of a consumer group": [redriving.MAX_REDRIVEN],
+    "redriven, unfinished records of a consumer group": [
+        redriving.MAX_REDRIVEN,
+        redriving.MAX_KEYS,
+    ],
     "id for `append_once`": [deduplication.MAX_ID_BYTES],
     "command or result of a state machine": [machine.MAX_COMMAND_BYTES],
     "remembered results": [requests.MAX_REQUESTS, requests.MAX_BYTES],

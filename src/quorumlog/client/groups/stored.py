@@ -62,7 +62,7 @@ class StoredGroup:
         self.tallies: dict[str, dict[Source, Tally]] = {}
         self.redriven_counts: Counter[Source] = Counter()
         self.has_letter_topic = False
-        self._redrive_keys: list[str] = []
+        self.redrive_keys: list[str] = []
         self.owners: dict[Source, int] = {}
         self.progress: dict[Source, PartitionProgress] = {}
         self.settings: set[str] = set()
@@ -132,7 +132,7 @@ class StoredGroup:
         if prefix == keys.LETTER_TOPIC:
             self.has_letter_topic = True
         elif prefix == keys.REDRIVEN:
-            self._redrive_keys.append(entry.key)
+            self.redrive_keys.append(entry.key)
             if origin := origin_in(entry.key):
                 count = redriven_count(entry.value)
                 self.redriven_counts[origin] += count
@@ -204,7 +204,7 @@ class StoredGroup:
             *(f"{keys.POSITION}{each}" for each in sources if each in self.positions),
             *(note_key(each) for each in self._notes if each.topic in topics),
             *(f"{keys.REDRIVE}{each}" for each in self.redriven if each.topic in topics),
-            *(key for key in self._redrive_keys if keys.topic_in(key) in topics),
+            *(key for key in self.redrive_keys if keys.topic_in(key) in topics),
             *(key for each in sources for key in self.unfinished_keys(each)),
             *(f"{keys.SETTINGS}{each}" for each in sorted(self.settings) if each in topics),
         ]

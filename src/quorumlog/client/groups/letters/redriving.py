@@ -22,10 +22,20 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source
-from quorumlog.protocol.group_letters import WAKE, Redrive, Tally, redrive_key, tally_in, tally_key
+from quorumlog.protocol.group_letters import (
+    WAKE,
+    Redrive,
+    Tally,
+    origin_in,
+    redrive_key,
+    tally_in,
+    tally_key,
+)
 
 MAX_REDRIVEN: Final = 1_000_000
 """The redriven records of a topic that can be unfinished. Each takes space in the group's table."""
+MAX_KEYS: Final = 20_000
+"""With hundreds of origin partitions, a key may have only a few of them."""
 _STEP_LETTERS: Final = 10_000
 _OFFSETS_PER_KEY: Final = 200
 """A commit writes the rest of a key again, and a handler may commit each record."""
@@ -58,14 +68,16 @@ class Redriver:
         self._group = group
         self._topic = topic
         self._origins: list[Source] = []
-        self._limit = self._redriven = self._passed = 0
+        self._limit = self._redriven = self._passed = self._keys = 0
 
     async def run(self, count: int | None) -> int:
         """Redrive up to ``count`` dead letters, and return their number."""
         self._origins = sources_of(self._topic, await self._services.layout(self._topic))
         stored = await StoredGroup.read(self._table)
+        origins = set(self._origins)
         unfinished = sum(stored.redriven_counts[each] for each in self._origins)
         self._limit = min(MAX_REDRIVEN - unfinished, MAX_REDRIVEN if count is None else count)
+        self._keys = sum(origin_in(key) in origins for key in stored.redrive_keys)
         if unfinished:
             await self._wake_members()  # the last redrive may have ended before it did
         while self._redriven < self._limit:
@@ -86,7 +98,7 @@ class Redriver:
                     if offset > end and len(step.copies) < _MAX_COPIES:
                         step.copies.append(offset)
                     continue
-                if self._redriven + step.count == self._limit:
+                if self._redriven + step.count == self._limit or self._keys >= MAX_KEYS:
                     end = min(end, offset)
                     self._passed += 1
                     if self._passed == MAX_COPY_DISTANCE:
@@ -124,6 +136,7 @@ class Redriver:
                 await transaction.commit()
                 break
         self._redriven += step.count
+        self._keys += len(redrives)
         if step.count:
             await self._wake_members()
 
