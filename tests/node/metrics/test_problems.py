@@ -219,31 +219,38 @@ async def test_a_group_and_a_checkpoint_that_retention_has_passed(node, client):
 
 @pytest.mark.long
 @pytest.mark.parametrize("cleanup", ["compact", "scavenge"])
-async def test_readers_among_compacted_records_are_no_problem(client, cleanup):
+async def test_readers_among_compacted_records_are_no_problem(tmp_path, cleanup):
     async def is_cleaned():
         async with client.consumer("s", follow=False) as consumer:
             return (await anext(consumer)).offset > 1
 
     config = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
     config["key_index"] = cleanup == "scavenge"
-    await client.create_topic("s", cleanup=cleanup, config=config)
-    await place_readers(client, "s", 0)
-    if cleanup == "compact":
-        async with client.producer("s") as producer:
-            await producer.send_many([(b"k", b"v")] * 3)
-    else:
-        async with client.event_store("s") as store:
-            await store.append("k", NewEvent(1, "t"), NewEvent(2, "t"))
-            await store.delete("k")
-            await store.append("other", NewEvent(3, "t"))
-    await until(is_cleaned, 60)
-    await expect(client)
-    assert (await client.group("g").describe()).partitions[0].deleted == 0
+    async with (
+        node_in(tmp_path, retention_interval_ms=100) as node,
+        AsyncClient(node.address) as client,
+    ):
+        await client.create_topic("s", cleanup=cleanup, config=config)
+        await place_readers(client, "s", 0)
+        if cleanup == "compact":
+            async with client.producer("s") as producer:
+                await producer.send_many([(b"k", b"v")] * 3)
+        else:
+            async with client.event_store("s") as store:
+                await store.append("k", NewEvent(1, "t"), NewEvent(2, "t"))
+                await store.delete("k")
+                await store.append("other", NewEvent(3, "t"))
+        await until(is_cleaned, 60)
+        await expect(client)
+        assert (await client.group("g").describe()).partitions[0].deleted == 0
 
 
 @pytest.mark.long
 async def test_readers_out_of_range_keep_no_node_from_stopping(tmp_path):
-    async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
+    async with (
+        three_nodes(tmp_path, retention_interval_ms=100) as nodes,
+        AsyncClient(nodes[0].address) as client,
+    ):
         await client.create_topic("t", retention_records=1, segment_bytes=1 << 16)
         await place_readers(client, "t", 0)
         await send(client, 4, 40_000)
