@@ -12,6 +12,7 @@ from bench.coordination import measure_coordination
 from bench.directory import measure_directory
 from bench.embedded_log import measure_embedded_log
 from bench.eventstore import measure_eventstore
+from bench.failing_handlers import measure_failing_handlers
 from bench.figures import Figure, Scale
 from bench.grown.measure import measure_grown
 from bench.handlers import measure_handlers
@@ -83,6 +84,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
 PARTS: Final[dict[str, Measure]] = {
     **PUBLISHED,
     "handlers": _table_of(measure_handlers),
+    "failing_handlers": _table_of(measure_failing_handlers),
     "plain": _table_of(measure_plain),
     "relay": _table_of(measure_one_address),
     "soak": measure_soak,
