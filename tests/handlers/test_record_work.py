@@ -14,7 +14,7 @@ from quorumlog import (
     Unavailable,
     UndecodableValue,
 )
-from quorumlog.handlers import runner
+from quorumlog.handlers import read_ahead
 from support.coordinators import on_nodes
 
 both_kinds = pytest.mark.parametrize("kind", ["group", "checkpoint"])
@@ -123,8 +123,8 @@ async def test_rebalances_repeat_no_record(cluster, client, batch_size, auto_com
 async def test_a_hanging_handler_bounds_the_window_and_the_commit(
     cluster, client, kind, monkeypatch
 ):
-    monkeypatch.setattr(runner, "WINDOW_RECORDS", 50)
-    monkeypatch.setattr(runner, "READ_RECORDS", 10)
+    monkeypatch.setattr(read_ahead, "WINDOW_RECORDS", 50)
+    monkeypatch.setattr(read_ahead, "READ_RECORDS", 10)
     seen = []
 
     async def handle(record):

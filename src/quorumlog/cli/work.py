@@ -374,6 +374,7 @@ class _Worker:
     @contextmanager
     def _record_work(self, of_records: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield the arguments of a consumer's ``work``, and report the error of its handler."""
+        from quorumlog.handlers.failures import input_of
         from quorumlog.runtime.logger import get_logger
 
         shared = "concurrency", "retry_delay_s", "max_retry_delay_s", "grace_s", "log_messages"
@@ -381,15 +382,21 @@ class _Worker:
         arguments = {name: getattr(self.of_work, name) for name in shared}
         try:
             yield arguments | {name: of_records[name] for name in own}
-        except QuorumlogError:
+        except QuorumlogError as error:
+            if (where := input_of(error)) is not None:
+                get_logger(__name__).error("handler_failed", input=where, error=str(error))
             raise
         except (Exception, SystemExit) as error:
             describe = self.of_work.describe
             get_logger(__name__).error(
                 "handler_failed", error="", exc_info=error, describe=describe
             )
+            where = input_of(error) or "a record"
+            advice = "the next run begins at that record"
+            if of_records["batch_size"] is not None:
+                advice = "the next run repeats it, and --dead-letter-topic finds the bad record"
             raise click.ClickException(
-                f"the handler has failed with {describe(error)}: the next run begins at that record"
+                f"the handler has failed with {describe(error)} for {where}: {advice}"
             ) from None
 
     def _consumer(self, client: "Client | AsyncClient") -> Any:

@@ -1,7 +1,8 @@
 """``ClientMetrics``: what clients have done, for the registry of ``prometheus_client``."""
 
+import time
 from collections.abc import Iterator
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary
 
 from quorumlog import lazy
@@ -18,6 +19,9 @@ from quorumlog.runtime.metrics import (
     Samples,
 )
 from quorumlog.scalars import argument
+
+if TYPE_CHECKING:
+    from quorumlog.handlers.source import Source
 
 DEFAULT_MAX_NAMES: Final = 200
 
@@ -59,7 +63,8 @@ _CONSUMED_BYTES = CATALOG.counter(
 )
 _LAG = CATALOG.gauge(
     "quorumlog_client_consumer_lag_records",
-    "Offsets after the positions of consumers, as of the last response of each leader.",
+    "Offsets after the positions of consumers, as of the last response of each leader, "
+    "and the records that `work` has not finished.",
     "topic",
 )
 _GROUP_LEAVES = CATALOG.counter(
@@ -75,6 +80,25 @@ _JOBS = CATALOG.counter(
 _JOB_DURATION = CATALOG.histogram(
     "quorumlog_client_job_duration_seconds", "Time that the handler of a job took.", "group"
 )
+_HANDLER_DURATION = CATALOG.histogram(
+    "quorumlog_client_handler_duration_seconds",
+    "Time that a handler of `work` took for a record or a batch. Without a group, the label is "
+    "the checkpoint or the event store.",
+    "group",
+)
+_RETRIES = CATALOG.counter(
+    "quorumlog_client_handler_retries_total",
+    "Calls of these handlers that are repeated. The cause is failed or not_now.",
+    *("group", "cause"),
+)
+_DEAD_LETTERS = CATALOG.counter(
+    "quorumlog_client_handler_dead_letters_total", "Records that they have given up.", "group"
+)
+_UNFINISHED_AGE = CATALOG.gauge(
+    "quorumlog_client_oldest_unfinished_age_seconds",
+    "Time since the oldest record was appended that `work` has read and not finished.",
+    "group",
+)
 
 
 class Buffering(Protocol):
@@ -88,7 +112,7 @@ class Reading(Protocol):
     """The reader of a partition, as far as a scrape reads it."""
 
     @property
-    def lag(self) -> int: ...
+    def lag(self) -> int | None: ...
 
 
 class ClientMetrics:
@@ -135,7 +159,9 @@ class Recorder:
         self._counts: Counts[tuple[Family, Labels]] = Counts()
         self._job_durations = Histograms()
         self._producers: WeakKeyDictionary[Buffering, str] = WeakKeyDictionary()
-        self._readers: dict[Reading, str] = {}
+        self._readers: WeakKeyDictionary[Reading, str] = WeakKeyDictionary()
+        self._handler_durations = Histograms()
+        self._sources: dict[Source, str] = {}
 
     def request_ended(self, method: str, duration_s: float, reason: str = "") -> None:
         self.requests.durations[method].observe(duration_s)
@@ -173,6 +199,23 @@ class Recorder:
     def job_durations(self, group: str) -> Histogram:
         return self._job_durations[self._group(group)]
 
+    def work_began(self, source: "Source") -> Histogram:
+        group = self._sources[source] = self._group(source.name)
+        # A rate misses the first event of a counter that has never been 0.
+        for cause in "failed", "not_now":
+            self._counts[_RETRIES, (group, cause)].value += 0
+        self._counts[_DEAD_LETTERS, (group,)].value += 0
+        return self._handler_durations[group]
+
+    def work_ended(self, source: "Source") -> None:
+        del self._sources[source]
+
+    def retried(self, name: str, cause: str) -> None:
+        self._counts[_RETRIES, (self._group(name), cause)].value += 1
+
+    def dead_lettered(self, name: str) -> None:
+        self._counts[_DEAD_LETTERS, (self._group(name),)].value += 1
+
     def samples(self) -> Samples:
         """Any thread may call this, so it iterates only over copies."""
         samples = Samples()
@@ -184,9 +227,24 @@ class Recorder:
         for reference in self._producers.keyrefs():
             if (producer := reference()) is not None:
                 samples.add(_BUFFERED, producer.buffered_bytes, self._producers[producer])
-        for reader, topic in self._readers.copy().items():
-            samples.add(_LAG, reader.lag, topic)
+        for reader in filter(None, [each() for each in self._readers.keyrefs()]):
+            if (lag := reader.lag) is not None and (topic := self._readers.get(reader)):
+                samples.add(_LAG, lag, topic)
+        for group, histogram in self._handler_durations.copy().items():
+            samples.set(_HANDLER_DURATION, histogram, group)
+        for source, group in self._sources.copy().items():
+            self._add_unfinished(samples, source, group)
         return samples
+
+    def _add_unfinished(self, samples: Samples, source: "Source", group: str) -> None:
+        samples.raise_to(_UNFINISHED_AGE, 0, group)
+        for partition, window in source.window.partitions.copy().items():
+            records = list(window.unfinished.values())
+            if (topic := source.topic_of(partition)) is not None:
+                samples.add(_LAG, len(records), self._topic(topic))
+            if records:
+                age_s = time.time() - source.time_ms_of(records[0]) / 1000
+                samples.raise_to(_UNFINISHED_AGE, age_s, group)
 
 
 def _metric_of(family: Family, series: dict[Labels, float | Histogram]) -> "lazy.Metric":

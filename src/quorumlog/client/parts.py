@@ -162,6 +162,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self._recorder,
             self._nodes.worded,
             self._outputs,
+            self._nodes.outages,
         )
 
     @part

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.models import CODEC, SCHEMA, SUBJECT, TYPE, Event
+from quorumlog.eventstore.models import _NOT_DECODED, CODEC, SCHEMA, SUBJECT, TYPE, Event
 from quorumlog.log.format.records import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
 from quorumlog.types import RECORD_ID, VersionedRecord
@@ -24,8 +24,6 @@ _MORE: Final = 0x80
 _ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
 """A header of 32 bytes (``1A 20``), its name of 12 (``0A 0C``), and a value of 16 (``12 10``)."""
 _ID_HEADER_BYTES: Final = len(_ID_HEAD) + 16
-
-_NOT_DECODED: Final = object()
 
 
 def lazy_event(stored: EncodedRecord, kinds: "Kinds") -> "LazyEvent | None":
@@ -111,6 +109,9 @@ class LazyEvent(Event[Any]):
         self._value = value
         self._data = _NOT_DECODED
         self._whole: VersionedRecord | None = None
+
+    def _unread(self) -> "LazyEvent":
+        return LazyEvent(self._stored, self._kind, self._key, self._value)
 
     @property
     def _record(self) -> VersionedRecord:  # type: ignore[override]  # nothing sets it

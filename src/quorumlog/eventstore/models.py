@@ -69,6 +69,9 @@ class NewEvent:
             warn_of_seconds(self.timestamp)
 
 
+_NOT_DECODED: Final = object()
+
+
 class Event(Generic[D_co]):
     """An event that was read. Immutable.
 
@@ -84,8 +87,12 @@ class Event(Generic[D_co]):
     def __init__(self, record: VersionedRecord, decode: Callable[[VersionedRecord], Any]) -> None:
         """Event stores create events. ``decode`` returns the data of ``record``."""
         self._record = record
-        self._decode: Callable[[VersionedRecord], Any] | None = decode
-        self._data: Any = None
+        self._decode = decode
+        self._data: Any = _NOT_DECODED
+
+    def _unread(self) -> "Event[Any]":
+        """The same event, without what the program has changed in its data."""
+        return Event(self._record, self._decode)
 
     @property
     def stream(self) -> str:
@@ -115,10 +122,8 @@ class Event(Generic[D_co]):
             CodecUnavailable: no codec of that name is registered.
             UndecodableEvent: the stored data does not fit the class.
         """
-        decode = self._decode
-        if decode is not None:
-            self._data = None if self._record.value is None else decode(self._record)
-            self._decode = None
+        if self._data is _NOT_DECODED:
+            self._data = None if self._record.value is None else self._decode(self._record)
         data: D_co = self._data
         return data
 

@@ -3,7 +3,8 @@ and the stream of an event is its key."""
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Collection, Hashable
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Collection, Hashable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -14,9 +15,10 @@ from quorumlog.errors import Closed, TimedOut, WrongContext
 from quorumlog.eventstore.inbox import EventCursor, Inbox
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.handlers.drivers import work_in_threads
-from quorumlog.handlers.offsets import Chunk
+from quorumlog.handlers.failures import span_of
 from quorumlog.handlers.options import RecordOptions
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner, Source
+from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
+from quorumlog.handlers.window import Chunk
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 
@@ -33,10 +35,21 @@ class EventOptions(NamedTuple):
     on_dead_letter: Callable[[Event, BaseException], object] | None
 
 
+class _Events(Chunk):
+    """The events of one read."""
+
+    def __init__(self, offsets: list[int], size_bytes: int, events: list[Event]) -> None:
+        super().__init__(offsets, size_bytes)
+        self._events = events
+
+    def decode(self, offset: int) -> Event:
+        return self._events[bisect_left(self.offsets, offset)]._unread()
+
+
 class EventSource(Source):
     """The events of a subscription. Call :meth:`restore` after the work, when no read runs."""
 
-    partition_of = staticmethod(lambda _: _PARTITION)
+    time_ms_of = attrgetter("_record.timestamp_ms")
     offset_of = attrgetter("_record.offset")
     key_of = attrgetter("_record.key")
     cursor: EventCursor
@@ -57,13 +70,15 @@ class EventSource(Source):
         if inbox.held_at is not None:
             raise WrongContext(ALREADY_WORKING)
         with suppress(Closed):  # the first read ends the work
-            self.strays = getattr(reader, "_strays", None)  # only a topic's reader has a client
+            # Only a topic's reader has a client.
+            self.name, self.client = getattr(reader, "_for_handlers", ("", self.client))
         self._inbox = inbox
         self._fill = fill
         self._options = options
         self._committed = inbox.position
         self._unfinished: list[Event] = []
         self._is_at_end = False
+        self._woken = asyncio.Event()
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
         super().attach(runner, call_back)
@@ -79,21 +94,36 @@ class EventSource(Source):
     async def wait(self) -> bool:
         if not self._is_at_end:
             await self._fill()
+            while self.held_back:
+                self._woken.clear()
+                await self._woken.wait()
         return not (self._is_at_end or self._inbox.page.is_finished)
 
-    def take(self, max_records: int) -> list[Any]:
+    def wake(self) -> None:
+        self._woken.set()
+
+    def describe(self, records: Sequence[Any]) -> str:
+        span = span_of(list(map(self.offset_of, records)))
+        if len(records) == 1:
+            return f"the event at position {span}"
+        return f"a batch of {len(records)} events at positions {span}"
+
+    def take(self, max_records: int) -> Iterator[Read]:
         items = self.cursor.take_all()
         events = [each for each in items if isinstance(each, Event)]
         self._is_at_end = len(events) < len(items) and not self._options.follow
         if events:
             size_bytes = sum([len(each._record.value or b"") for each in events])
             offsets = list(map(self.offset_of, events))
-            self.window.add(_PARTITION, Chunk(offsets, size_bytes, events))
-        return events
+            yield _PARTITION, _Events(offsets, size_bytes, events), events
 
-    async def dead_letter(self, record: Any, error: BaseException, attempts: int) -> None:
+    async def dead_letter(
+        self, chunk: Chunk, offset: int, error: BaseException, attempts: int
+    ) -> None:
         if self._options.on_dead_letter is not None:
-            await self._call_back(partial(self._options.on_dead_letter, record, error))
+            await self._call_back(
+                partial(self._options.on_dead_letter, chunk.decode(offset), error)
+            )
 
     async def commit(self, *, is_last: bool) -> None:
         position = self._inbox.held_at = self._position()
@@ -108,8 +138,9 @@ class EventSource(Source):
 
     def rewind(self, partitions: Collection[Hashable]) -> None:
         first = self._position()
-        for chunk in self.window.chunks(_PARTITION):
-            self._unfinished += [each for each in chunk.origin if each.position >= first]
+        for window in self.window.partitions.values():
+            for chunk in window.chunks:
+                self._unfinished += [chunk.decode(each) for each in chunk.offsets if each >= first]
         self.window.forget(_PARTITION)
 
     def close(self) -> None:

@@ -4,13 +4,13 @@ A task or a change of threads costs as much as a hundred records. So without bat
 concurrency, one :class:`Call` passes many records to the handler in a row, for a slice of time.
 """
 
-import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Hashable
 from math import inf
 from typing import Any, Final, Protocol
 
 from quorumlog.errors import ConfigError
+from quorumlog.handlers.lots import Lot, Run, part_of
 from quorumlog.handlers.options import HANDLER, RecordOptions
 from quorumlog.handlers.outputs import HandlerOutputs
 from quorumlog.handlers.source import Source
@@ -28,27 +28,32 @@ class Call:
     """Records on their way through the handler.
 
     Attributes:
+        runs: the places of the records in the window.
         inputs: the arguments for the handler: the records, or one list of them.
         error: what the handler has raised for the first input that is not handled.
         is_refused: ``error`` says that the handler cannot run at all.
         committed_count: the records that a transaction of the handler has finished.
         handled_limit: the records from this index on are not handled, even if the handler returns.
         has_lost_strays: the records are repeated, because of a loss outside the handler's context.
-        dropped: the partitions that were given up during the call.
+        is_cut_off: one of its partitions was given up, so its error says nothing.
+        void_from: by partition, the offset from which its records have left the window.
     """
 
     def __init__(
-        self, records: list[Any], source: Source, options: RecordOptions, stop: StopEvent | None
+        self, lot: Lot, source: Source, options: RecordOptions, stop: StopEvent | None
     ) -> None:
-        self.records = records
+        """Take the first records of ``lot``."""
+        self.records = records = _records_of(lot, source)
+        self.runs = lot.runs if len(records) == lot.size else part_of(lot.runs, 0, len(records))
         self.inputs = records if options.batch_size is None else [list(records)]
         self.input_size = len(records) // len(self.inputs)
         self.outputs = HandlerOutputs()
         self.error: BaseException | None = None
-        self.has_begun = self.is_refused = self.has_lost_strays = False
+        self.has_begun = self.is_refused = self.has_lost_strays = self.is_cut_off = False
         self.handled_limit = len(records)
         self.committed_count = 0
-        self.dropped: set[Hashable] = set()
+        self.duration_s = 0.0
+        self.void_from: dict[Hashable, float] = {}
         self._source = source
         self._stop = stop
         self._until_s = source.now_s() + _SLICE_S
@@ -57,6 +62,29 @@ class Call:
     def handled_count(self) -> int:
         returned_count = min(self.outputs.input_index * self.input_size, self.handled_limit)
         return max(returned_count, self.committed_count)
+
+    @property
+    def begun_count(self) -> int:
+        """The records that the handler has got, or is about to get."""
+        has_current = self.outputs.is_open or self.error is not None or self.is_cut_off
+        return (self.outputs.input_index + has_current) * self.input_size
+
+    @property
+    def current_records(self) -> list[Any]:
+        """Those of the input for which the handler has not returned."""
+        return self.input_at(self.outputs.input_index)
+
+    def input_at(self, index: int) -> list[Any]:
+        return self.records[index * self.input_size : (index + 1) * self.input_size]
+
+    def in_window(self, start: int, stop: int) -> list[Run]:
+        """The records between two indexes, without the void ones."""
+        runs = part_of(self.runs, start, stop)
+        if not self.void_from:
+            return runs
+        lot = Lot(runs)
+        lot.remove_if(lambda run, offset: offset >= self.void_from.get(run.partition, inf))
+        return lot.runs
 
     def end_slice(self) -> None:
         """Begin no further input."""
@@ -69,7 +97,7 @@ class Call:
         tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
         forks = affinity.forks()
         try:
-            for each in () if self.dropped else self.inputs:
+            for each in () if self.is_cut_off else self.inputs:
                 if tracer is None:
                     result = handler(each)
                 else:
@@ -94,7 +122,7 @@ class Call:
         tracer = None if hooks.tracer is hooks.NO_TRACER else hooks.tracer
         forks = affinity.forks()
         try:
-            for each in () if self.dropped else self.inputs:
+            for each in () if self.is_cut_off else self.inputs:
                 if tracer is None:
                     result = await handler(each)
                 else:
@@ -105,7 +133,7 @@ class Call:
                         result = await callables.awaited(result)
                     self._check(callables.refuse_generator, result)
                 # A handler that catches its cancellation returns without having finished.
-                if self.dropped or affinity.forks() != forks:
+                if self.is_cut_off or affinity.forks() != forks:
                     break
                 outputs.input_index += 1
                 if cursor.is_stopped or now_s() > self._until_s or (stop and stop.is_set()):
@@ -125,12 +153,18 @@ class Call:
             raise
 
 
-async def within(
-    timeout_s: float, handler: Callable[[Any], Awaitable[object]], argument: object
-) -> object:
-    """Call ``handler``. Raises TimeoutError if it is late, even if it catches its cancellation."""
-    async with asyncio.timeout(timeout_s) as timeout:
-        result = await handler(argument)
-    if timeout.expired():
-        raise TimeoutError
-    return result
+def _records_of(lot: Lot, source: Source) -> list[Any]:
+    """Those of its next call. An undecodable record gets a call of its own."""
+    records: list[Any] = []
+    for run in part_of(lot.runs, 0, lot.call_size) if lot.pieces else lot.runs:
+        window = source.window.partitions[run.partition]
+        if not source.has_undecodable and (
+            not window.spent or window.spent.isdisjoint(run.offsets)
+        ):
+            records += map(window.unfinished.__getitem__, run.offsets)
+            continue
+        for record in map(window.record, run.offsets):
+            if source.decoding_error(record) is not None:
+                return records or [record]
+            records.append(record)
+    return records

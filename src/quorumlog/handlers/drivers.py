@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.errors import Closed
-from quorumlog.handlers.calls import Call, within
+from quorumlog.handlers.calls import Call
 from quorumlog.handlers.coroutines import awaiting
 from quorumlog.handlers.options import (
     RecordOptions,
@@ -20,6 +20,7 @@ from quorumlog.handlers.options import (
 from quorumlog.handlers.runner import RecordRunner
 from quorumlog.handlers.source import Source
 from quorumlog.handlers.threads import HandlerThreads
+from quorumlog.handlers.timeouts import limited
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.unpatched import Empty, SimpleQueue
@@ -40,10 +41,12 @@ async def work_in_tasks(
     async def call_back(function: Callable[[], object]) -> None:
         await callables.completed("a callback", function())
 
-    with awaiting(handler) as handle:
-        if options.timeout_s is not None:
-            handler = partial(within, options.timeout_s, handle)
-        elif not callables.is_async(handler):
+    goes_on = options.max_attempts > 1 or source.has_dead_letters
+    with (
+        awaiting(handler) as awaited,
+        limited(awaited, options.timeout_s, keeps_order=goes_on) as handle,
+    ):
+        if options.timeout_s is not None or not callables.is_async(handler):
             handler = handle
         invoke = partial(Call.run_async, handler=handler)
         runner = RecordRunner(source, invoke, options, stop, can_cancel=True)
@@ -191,7 +194,10 @@ class _ThreadWork:
             if self._concurrency > 1:
                 self._threads = stack.enter_context(closing(HandlerThreads(self._concurrency)))
             self._source.attach(self.runner, self._call_back)
-            return await self.runner.run()
+            error = await self.runner.run()
+            if error is not None and isinstance(self._threads, HandlerThreads):
+                self._threads.abandon()
+            return error
 
     def _invoke(self, call: Call) -> Awaitable[object]:
         return self._threads.call(copy_context(), call.run, self._handler)

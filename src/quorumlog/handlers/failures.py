@@ -1,24 +1,21 @@
-"""What the exception of a handler says about its record, and how it is described."""
+"""The exceptions of handlers: what is in them, and how they are described."""
 
-from collections.abc import Iterator, Mapping
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 from quorumlog.errors import (
-    AssignmentLost,
-    Closed,
-    HistoryLost,
-    OutcomeUnknown,
-    PermissionDenied,
     QuorumlogError,
-    StaleFencingToken,
-    TopicRecreated,
     UndecodableEvent,
-    UnknownTopic,
-    UnreviewedLoss,
+    UndecodableValue,
 )
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import real_number
 from quorumlog.types import RECORD_ID, SUBJECT
+
+_NOTE: Final = "while handling "
 
 
 class Rejection(Exception):
@@ -51,52 +48,54 @@ def unwrapped(error: BaseException) -> BaseException:
     return error
 
 
-def is_final(error: BaseException) -> bool:
-    """Whether another attempt is pointless."""
-    return isinstance(unwrapped(error), Rejection | UndecodableEvent)
-
-
-def is_cluster_failure(error: BaseException) -> bool:
-    """Whether ``error`` comes from an outage, which is not the fault of a record."""
-    return not is_final(error) and any(
-        each.retryable or isinstance(each, OutcomeUnknown | AssignmentLost)
-        for each in _client_errors(error)
-    )
-
-
-def is_after_loss(error: BaseException) -> bool:
-    """Whether ``error`` comes from what a recovery has lost, and lasts until someone acts."""
-    return not is_final(error) and any(
-        isinstance(each, HistoryLost | UnreviewedLoss) for each in _client_errors(error)
-    )
-
-
-def is_fatal(error: BaseException) -> bool:
-    """Whether the program wants to exit, or its setup would fail good records too."""
-    if not isinstance(error, Exception) or is_after_loss(error):
-        return True
-    return not is_final(error) and any(
-        isinstance(
-            each, Closed | StaleFencingToken | PermissionDenied | UnknownTopic | TopicRecreated
-        )
-        for each in _client_errors(error)
-    )
-
-
-def _client_errors(error: BaseException) -> Iterator[QuorumlogError]:
-    """Those in ``error``, in its causes, and in the members of exception groups."""
+def causes(error: BaseException) -> Iterator[BaseException]:
+    """``error``, its causes, and the members of exception groups. An error of quorumlog is the
+    client's last word, so its own causes are left out."""
     pending, seen = [error], set()
     while pending:
         each = pending.pop()
         if id(each) in seen:
             continue
         seen.add(id(each))
-        if isinstance(each, QuorumlogError):
-            yield each
-        elif isinstance(each, BaseExceptionGroup):
+        yield each
+        if isinstance(each, BaseExceptionGroup):
             pending.extend(each.exceptions)
-        elif (cause := each.__cause__ or each.__context__) is not None:
-            pending.append(cause)
+        elif not isinstance(each, QuorumlogError):
+            pending.extend(filter(None, [each.__cause__ or each.__context__]))
+
+
+def postponement(error: BaseException | None) -> RetryLater | None:
+    """The ``RetryLater`` that a handler has raised, or its codec, or one of its tasks."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(postponement, error.exceptions)), None)
+    if isinstance(error, UndecodableValue | UndecodableEvent):
+        return postponement(error.__cause__)
+    return error if isinstance(error, RetryLater) else None
+
+
+def uncancelled(error: BaseException) -> BaseException:
+    """A CancelledError out of ``work`` would end its task without a word."""
+    if not isinstance(error, asyncio.CancelledError):
+        return error
+    replacement = RuntimeError("a handler or a callback has awaited something that was cancelled")
+    replacement.__cause__ = error
+    return replacement
+
+
+def span_of(offsets: Sequence[int]) -> str:
+    return f"{offsets[0]}" if len(offsets) == 1 else f"{min(offsets)}-{max(offsets)}"
+
+
+def name_input(error: BaseException, where: str) -> None:
+    """Let the traceback of ``error`` say for which record or batch it was raised."""
+    with suppress(AttributeError, TypeError):  # its class may be frozen
+        if input_of(error) != where:
+            error.add_note(_NOTE + where)
+
+
+def input_of(error: BaseException) -> str | None:
+    notes = [each for each in getattr(error, "__notes__", ()) if str(each).startswith(_NOTE)]
+    return notes[-1].removeprefix(_NOTE) if notes else None
 
 
 def reason_of(error: BaseException, headers: Mapping[str, object]) -> str:

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import random
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,7 +13,6 @@ from quorumlog.handlers.defaults import DEFAULT_BATCH_WAIT_S
 from quorumlog.handlers.failures import with_message
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime import callables, checks
-from quorumlog.runtime.backoff import delay_after
 from quorumlog.runtime.logger import error_text
 from quorumlog.scalars import convert_fields
 
@@ -47,12 +45,6 @@ class WorkOptions:
         checks.time_limit(self.timeout_s)
         checks.seconds("grace_s", self.grace_s)
         checks.flag("log_messages", self.log_messages)
-
-    def delay_s(self, attempt: int, rng: random.Random) -> float:
-        """The backoff after a failed attempt."""
-        # The jitter keeps records that have failed together from coming back together.
-        first_s = self.retry_delay_s * rng.uniform(1.0, 1.2)
-        return delay_after(attempt, first_s, self.max_retry_delay_s)
 
     def describe(self, error: BaseException) -> str:
         """The error of a handler, for the log."""

@@ -1,17 +1,17 @@
 """The loop behind the ``work`` of consumers and subscriptions (docs/design/handlers.md).
 
-One task reads records into the lanes, one commits at intervals, and each call has a task. A record
+One task fills the backlog, one commits at intervals, and each call has a task. A record
 is *finished* when its handler has returned and its outputs are acknowledged, or when it is stored
-as a dead letter. A lane goes on as soon as the handler returns, unless it has to wait for strays.
+as a dead letter. Its lane goes on as soon as the handler returns, unless it has to wait for strays.
 
 A stop, a failure and a rebalance all give partitions up through :meth:`RecordRunner.release`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterator
 from contextlib import suppress
 from contextvars import copy_context
-from itertools import groupby
+from enum import Enum, auto
 from math import inf
 from typing import Any, Final
 
@@ -22,25 +22,37 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.handlers import failures
+from quorumlog.handlers.backlog import Backlog
 from quorumlog.handlers.calls import Call, StopEvent
 from quorumlog.handlers.defaults import LAST_COMMIT_S
-from quorumlog.handlers.lanes import Lane, Lanes
+from quorumlog.handlers.gaps import Gaps
+from quorumlog.handlers.lots import Lot
 from quorumlog.handlers.options import RecordOptions
 from quorumlog.handlers.outputs import current_outputs
-from quorumlog.handlers.source import Source
+from quorumlog.handlers.policy import Blame, FailurePolicy
+from quorumlog.handlers.read_ahead import ReadAhead
+from quorumlog.handlers.reports import Reports
+from quorumlog.handlers.source import Read, Source
 from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 
-WINDOW_RECORDS: Final = 10_000
-WINDOW_BYTES: Final = 64 * 1024 * 1024
-READ_RECORDS: Final = 2000
+_REVIEW_S: Final = 0.25
 _CHECK_S: Final = 0.05
 """How often the source can start a rebalance while no records are taken from it."""
 _CLEAN_UP_S: Final = 1.0
 """How long cancelled handlers get for their ``finally`` blocks."""
 _LATE_OUTPUTS_S: Final = 2.0
 """How long the outputs of a handler get that has used up the grace period."""
+
+
+class _Step(Enum):
+    """What becomes of the rest of a lot after a call."""
+
+    CONTINUE = auto()
+    RETRY = auto()
+    SPLIT = auto()
+    END = auto()
 
 
 class RecordRunner:
@@ -63,10 +75,20 @@ class RecordRunner:
         self._stop = stop
         self._can_cancel = can_cancel
         self._context = copy_context()
-        self._lanes = Lanes(source, options)
+        self._strays = source.client.strays
+        self._goes_on = options.max_attempts > 1 or source.has_dead_letters
+        self._policy = FailurePolicy(options, source.rng, source.client.has_outage, self._goes_on)
+        self._reports = Reports(source, options)
+        self._gaps = Gaps(source, options)
+        self._backlog = Backlog(options, self._gaps.max_passed)
+        self._read_ahead = ReadAhead(source, self._backlog, options)
+        self._free_handlers = options.concurrency
+        self._readers: set[asyncio.Task[None]] = set()
+        """The tasks that a stop cancels at once."""
         self._calls: dict[Call, asyncio.Task[None]] = {}
         """Each stays until its outputs and its dead letter are stored."""
-        self._releasing: set[Hashable] = set()
+        self._releasing: dict[Hashable, float] = {}
+        """The partitions that are being given up, each with the offset after its gaps."""
         self._slice_records = 1
         self._is_at_end = False
         self._timer: asyncio.TimerHandle | None = None
@@ -81,23 +103,29 @@ class RecordRunner:
         KeyboardInterrupt would end the event loop here.
         """
         source = self._source
-        reading, committing = self._start(self._read()), self._start(self._commit_at_intervals())
+        self._reports.begin()
+        self.beside_reading(self._read())
+        committing = self._start(self._commit_at_intervals())
+        self._reviewing = self._start(self._review_at_intervals())
         try:
             await source.cursor.wait(self._ending.wait)
             if self._error is None and not self._has_time():
                 source.note_stop(self._options.grace_s + LAST_COMMIT_S)
             self.end()
-            reading.cancel()
+            for task in self._readers:
+                task.cancel()
             grace_s = await self._wait_for_calling_thread()
             committing.cancel()
-            await self.release(source.window.partitions, grace_s)
+            await self.release(self._busy_partitions(), grace_s)
         finally:
             self.end()
-            self._cut_off(source.window.partitions)
+            self._cut_off(self._busy_partitions())
+            tasks = [*self._readers, committing, self._reviewing, *self._calls.values()]
             try:
-                await self._commit_last([reading, committing, *self._calls.values()])
+                await self._commit_last(tasks)
             finally:
                 source.close()
+                self._reports.end()
         return self._error
 
     async def _wait_for_calling_thread(self) -> float:
@@ -125,18 +153,48 @@ class RecordRunner:
         """Let the handlers of these partitions finish and fill the gaps, for up to ``grace_s``.
         The position of each partition is then its first unfinished record."""
         chosen = set(partitions)
+        filling_s = self._gaps.filling_s(grace_s)
+        filled_at_s = _now_s() + filling_s
+
+        def have_calls_ended() -> bool:
+            return not any(self._has_records(call, chosen) for call in self._calls)
 
         def is_drained() -> bool:
-            if any(self._has_records(call, chosen) for call in self._calls):
-                return False
-            return self._source.is_lost or not self._lanes.has_records(chosen)
+            return have_calls_ended() and (
+                self._source.is_lost or not self._backlog.can_begin(chosen, filled_at_s)
+            )
 
-        self._keep_only_gaps(chosen)
+        self._keep_only_gaps(partitions)
         self._dispatch()
-        await self._until(is_drained, grace_s)
-        if not is_drained():
+        await self._until(is_drained, filling_s)
+        self._begin_only_below(dict.fromkeys(partitions, -inf))
+        await self._until(have_calls_ended, grace_s - filling_s if filling_s < grace_s else 0)
+        if not have_calls_ended():
             _log.warning("handlers_cut_off", group=self._source.group, grace_s=grace_s)
-        self._cut_off(chosen)
+        self._cut_off(partitions)
+
+    def set_paused(self, partitions: Collection[Hashable], is_paused: bool) -> None:
+        self._end_slices()
+        self._backlog.set_paused(partitions, is_paused)
+        self._dispatch()
+
+    def note_seek(self, partition: Hashable, offset: int) -> None:
+        """The source continues at ``offset``. Below that, the records that have begun and their
+        gaps stay, because a loop would have handled them before it came to seek."""
+        self._end_slices()
+        end = min(offset, self._gaps.begun_ends([partition], self._calls)[partition])
+        for call in self._calls:
+            call.void_from[partition] = min(end, call.void_from.get(partition, inf))
+        self._backlog.discard({partition: end})
+        self._source.window.truncate(partition, end)
+        self._dispatch()
+
+    def beside_reading(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Start a task whose error ends the work, and which a stop cancels."""
+        task = self._start(work)
+        self._readers.add(task)
+        task.add_done_callback(self._readers.remove)
+        return task
 
     async def finish_current(self) -> None:
         """Count the input of the calling handler as finished, for a transaction that commits it.
@@ -158,16 +216,15 @@ class RecordRunner:
             raise error
         if call is not None:
             await self._until(lambda: len(self._calls) <= 1, None)
-            if (loss := await outputs.first_loss()) is not None:
-                self.end(loss)
+            await self._wait_for_outputs(call)
             await self._wait_for_strays(call)
             self._watch_strays(call)
         has_failed = self._error is not None or self._source.is_lost
-        if call is None or call.dropped or call.has_lost_strays or has_failed:
+        if call is None or call.is_cut_off or call.has_lost_strays or has_failed:
             self._refuse_transaction(call)
             raise AssignmentLost(self._source.group or "")
         call.committed_count = (outputs.input_index + 1) * call.input_size
-        self._finish(call, call.records[: call.committed_count])
+        self._finish(call, 0, call.committed_count)
 
     def _refuse_transaction(self, call: Call | None) -> None:
         """The ``with`` block hides the error, so the handler returns as if it had finished."""
@@ -185,25 +242,36 @@ class RecordRunner:
             if self._is_ending():
                 return
             if not self._is_at_end and self._has_room():
-                self._lanes.add(source.take(READ_RECORDS), _now_s())
-            self._dispatch()
+                self.add(source.take(self._read_ahead.read_size()))
+            else:
+                self._dispatch()
             if self._is_at_end and self._is_idle():
                 return self.end()
             # With a backlog, neither wait of this loop suspends, so no handler would start.
             await asyncio.sleep(0)
             await self._until(self._is_idle if self._is_at_end else self._has_room, _CHECK_S)
 
+    def add(self, reads: Iterator[Read]) -> None:
+        source, now_s = self._source, _now_s()
+        for partition, chunk, records in reads:
+            source.window.add(partition, chunk, records)
+            if not (self._ending.is_set() or partition in self._releasing):
+                self._backlog.add(partition, chunk.offsets, map(source.key_of, records), now_s)
+            self._read_ahead.note_read(partition)
+        self._dispatch()
+
+    async def _review_at_intervals(self) -> None:
+        while True:
+            await asyncio.sleep(_REVIEW_S)
+            self._dispatch()  # a lease that was in doubt may be valid again
+            self._backlog.forget_idle()
+            self._read_ahead.find_stalled()
+
     def _has_room(self) -> bool:
-        options, window = self._options, self._source.window
-        call_size = options.batch_size or 1
-        wanted = max(call_size, options.concurrency)
-        return self._lanes.backlog_count < wanted and not (
-            window.size_bytes >= WINDOW_BYTES
-            or window.record_count >= WINDOW_RECORDS + 2 * call_size * options.concurrency
-        )
+        return self._read_ahead.has_room
 
     def _is_idle(self) -> bool:
-        return not (self._calls or self._lanes.ready or self._lanes.backlog_count)
+        return not (self._calls or self._source.window.partitions)
 
     def _is_stopped(self) -> bool:
         return self._source.cursor.is_stopped or (self._stop is not None and self._stop.is_set())
@@ -244,40 +312,37 @@ class RecordRunner:
 
     def _dispatch(self) -> None:
         """Begin the calls that are due, and set the timer for the next one."""
-        self._is_ending()
         if self._timer is not None:
             self._timer.cancel()
-        if self._source.is_lost:
-            return
-        now_s, next_s = _now_s(), inf
-        self._lanes.distribute(now_s)
-        is_paused = self._source.strays is not None and self._source.strays.is_paused
-        for lane in list(self._lanes.ready):
-            due_s = now_s + _CHECK_S if is_paused else self._due_s(lane)
-            if due_s <= now_s:
-                records = self._lanes.begin(lane, self._call_size(lane))
-                call = Call(records, self._source, self._options, self._stop)
-                self._calls[call] = self._start(self._serve(lane, call), call)
-            else:
-                next_s = min(next_s, due_s)
+            self._timer = None
+        try:
+            next_s = self._begin_calls()
+        except Exception as error:  # of a codec. In a timer, nobody would see it
+            return self.end(error)
         if next_s < inf:
             self._timer = asyncio.get_running_loop().call_at(next_s, self._dispatch)
+        while self._backlog.changed:
+            self._read_ahead.review(self._backlog.changed.pop())
 
-    def _due_s(self, lane: Lane) -> float:
-        can_grow = not (self._is_at_end or self._releasing or lane.failures or lane.suspects)
-        if can_grow and len(lane.waiting) < (self._options.batch_size or 1):
-            return lane.since_s + self._options.batch_wait_s
-        return lane.retry_at_s
+    def _begin_calls(self) -> float:
+        """Returns when to try again."""
+        options, now_s = self._options, _now_s()
+        can_grow = not (self._is_ending() or self._is_at_end or self._releasing)
+        if self._source.is_lost:
+            return inf
+        if self._strays is not None and self._strays.is_paused:
+            return now_s + _CHECK_S
+        wait_s = options.batch_wait_s if can_grow and options.batch_size else 0.0
+        while self._free_handlers:
+            lot = self._backlog.take(options.batch_size or self._slice_records, wait_s, now_s)
+            if not isinstance(lot, Lot):
+                return lot
+            call = Call(lot, self._source, options, self._stop)
+            self._free_handlers -= 1
+            self._calls[call] = self._start(self._serve(lot, call), call)
+        return inf
 
-    def _call_size(self, lane: Lane) -> int:
-        size = 1 if lane.suspects else self._options.batch_size or self._slice_records
-        if self._source.has_undecodable:
-            for index, record in enumerate(lane.waiting[:size]):
-                if self._source.decoding_error(record) is not None:
-                    return max(index, 1)
-        return size
-
-    async def _serve(self, lane: Lane, call: Call) -> None:
+    async def _serve(self, lot: Lot, call: Call) -> None:
         began_s = _now_s()
         current_outputs.set(call.outputs)
         call.error = self._source.decoding_error(call.records[0])
@@ -287,152 +352,190 @@ class RecordRunner:
             await self._invoke(call)
         call.outputs.is_open = False
         call.outputs.discard_current()
+        call.duration_s = _now_s() - began_s
+        self._gaps.note_call(call.duration_s)
+        self._reports.called(call)
         self._notify()
-        if call.handled_count > call.committed_count:
-            await self._wait_for_strays(call, lane)
+        may_go_on = call.handled_count <= call.committed_count or await self._wait_for_strays(call)
         self._end_watch(call)
         count = call.handled_count
         if self._options.concurrency == 1:
             self._slice_records = 2 * count + 1
         if count:
-            lane.reset_attempts()
-        is_exit = isinstance(call.error, KeyboardInterrupt | SystemExit)
-        error = None if call.dropped and not is_exit else call.error
-        if error is not None and await self._after_failure(lane, call, error):
-            count += 1
-        self._free(lane, call, count, _now_s() - began_s)
-        if (loss := await call.outputs.first_loss()) is not None:
-            self.end(loss)
-
-    def _watch_strays(self, call: Call) -> None:
-        if self._source.strays is not None:
-            call.outputs.watch = self._source.strays.begin()
-
-    def _end_watch(self, call: Call) -> None:
-        if self._source.strays is not None and call.outputs.watch is not None:
-            self._source.strays.end(call.outputs.watch)
-
-    async def _wait_for_strays(self, call: Call, lane: Lane | None = None) -> None:
-        """The lane waits too, so that a repeated record stays before the later ones of its key."""
-        source, watch = self._source, call.outputs.watch
-        self._end_watch(call)
-        if source.strays is not None and watch is not None and watch.failures:
-            first = call.records[min(call.committed_count, len(call.records) - 1)]
-            input_id = self._id, source.partition_of(first), source.offset_of(first)
-            verdict = await source.strays.judge(watch, input_id)
-            if verdict is not None:
-                call.has_lost_strays, call.handled_limit = True, 0
-                self._log_failure(first, verdict.error)
-                if verdict.is_own:
-                    if lane is not None:
-                        lane.has_failed = True
-                    self.end(verdict.error)
-        call.outputs.watch = None
-
-    def _log_failure(self, record: Any, error: BaseException) -> None:
-        _log.warning(
-            "handler_failed",
-            partition=self._source.partition_of(record),
-            offset=self._source.offset_of(record),
-            error="",
-            exc_info=error,
-            describe=self._options.describe,
-        )
-
-    async def _after_failure(self, lane: Lane, call: Call, error: BaseException) -> bool:
-        """Schedule a retry, end the work, or store a dead letter. Returns True for the last."""
-        source, options = self._source, self._options
-        is_outage = failures.is_cluster_failure(error)
-        if source.is_lost and is_outage and isinstance(error, Exception):
-            return False
-        is_committed = call.committed_count > call.outputs.input_index * call.input_size
-        if call.is_refused or is_committed or failures.is_fatal(error):
-            return self._give_up(lane, error)
-        if call.has_lost_strays:
-            # The lane returns to an earlier record, which must not be charged with this error.
-            self._log_failure(call.records[call.outputs.input_index * call.input_size], error)
-            may_retry = options.max_attempts > 1 or source.has_dead_letters
-            if may_retry or isinstance(error, AssignmentLost):  # that of a refused transaction
-                return False
-            return self._give_up(lane, error)
-        lane.failures += 1
-        lane.attempts += not is_outage
-        if is_outage:
-            is_retried = options.max_attempts > 1 or source.has_dead_letters
-        else:
-            is_final = not call.has_begun or failures.is_final(error)
-            is_retried = lane.attempts < options.max_attempts and not is_final
-        if not (is_retried or source.has_dead_letters):
-            return self._give_up(lane, error)
-        record = call.records[call.handled_count]
-        self._log_failure(record, error)
-        if is_retried:
-            lane.retry_at_s = _now_s() + options.delay_s(lane.failures, source.rng)
-        elif call.input_size > 1:
-            lane.reset_attempts()
-            lane.suspects = call.input_size
-        elif not source.is_lost:
-            try:
-                await source.dead_letter(record, error, lane.attempts)
-            except Exception as refusal:
-                return self._give_up(lane, refusal)
-            self._finish(call, [record])
-            return True
-        return False
-
-    def _give_up(self, lane: Lane, error: BaseException) -> bool:
-        lane.has_failed = True
-        self.end(error)
-        return False
-
-    def _free(self, lane: Lane, call: Call, count: int, duration_s: float) -> None:
-        """Let the lane continue after the first ``count`` records of its call."""
-        gone, again = call.records[:count], call.records[count:]
-        if call.dropped:
-            partition_of = self._source.partition_of
-            gone += [each for each in again if partition_of(each) in call.dropped]
-            again = [each for each in again if partition_of(each) not in call.dropped]
-        self._lanes.end(lane, gone, again, duration_s)
-        if self._releasing:
-            self._lanes.trim(lane, self._releasing)
+            self._backlog.advance(lot, count, is_success=True)
+        if (lot.size or call.error is not None) and may_go_on:
+            await self._settle_rest(lot, call)
+        self._free_handlers += 1
         self._dispatch()
         self._notify()
+        await self._wait_for_outputs(call)
+
+    async def _wait_for_outputs(self, call: Call) -> None:
+        if (loss := await call.outputs.first_loss()) is not None:
+            self._give_up(call.input_at(call.outputs.finished_count()), loss)
+
+    def _watch_strays(self, call: Call) -> None:
+        if self._strays is not None:
+            call.outputs.watch = self._strays.begin()
+
+    def _end_watch(self, call: Call) -> None:
+        if self._strays is not None and call.outputs.watch is not None:
+            self._strays.end(call.outputs.watch)
+
+    async def _wait_for_strays(self, call: Call) -> bool:
+        """The lane waits too, so that a repeated record stays before the later ones of its key.
+        Returns False if a loss has ended the work."""
+        watch, verdict = call.outputs.watch, None
+        self._end_watch(call)
+        if self._strays is not None and watch is not None and watch.failures:
+            index = min(call.committed_count, len(call.records) - 1)
+            first = call.records[index : index + 1]
+            verdict = await self._strays.judge(watch, (self._id, self._source.describe(first)))
+            if verdict is not None:
+                call.has_lost_strays, call.handled_limit = True, 0
+                self._reports.failed(call, index, verdict.error)
+                if verdict.is_own:
+                    self._give_up(first, verdict.error)
+        call.outputs.watch = None
+        return verdict is None or not verdict.is_own
+
+    # -- failures ------------------------------------------------------------------------------
+
+    async def _settle_rest(self, lot: Lot, call: Call) -> None:
+        """Give the records that ``call`` has not handled back to the backlog. After an error that
+        ends the work they keep their lanes, so that no later record overtakes them."""
+        backlog, handled_count = self._backlog, call.handled_count
+        for run in call.in_window(handled_count, call.begun_count):
+            self._source.window.partitions[run.partition].spent.update(run.offsets)
+        step = _Step.CONTINUE if call.error is None else await self._judge(lot, call, call.error)
+        if step is _Step.END:
+            return
+        failed_count = 0 if step is _Step.CONTINUE else call.input_size
+        rest = lot.remove_after(lot.size if lot.pieces else failed_count)
+        for starts in call.void_from, self._releasing:
+            backlog.trim(rest, starts)
+            backlog.trim(lot, starts)
+        backlog.put_back(rest)
+        for run in call.in_window(0, call.begun_count):
+            backlog.end_turn(run.partition)
+        if step is _Step.SPLIT and lot.call_size > 1:
+            backlog.split(lot)
+        elif lot.size:
+            backlog.repeat(lot)
+
+    async def _judge(self, lot: Lot, call: Call, raised: BaseException) -> _Step:
+        """Apply the policy to the first input of ``lot``."""
+        source, index = self._source, call.outputs.input_index * call.input_size
+        if call.is_cut_off and not isinstance(raised, KeyboardInterrupt | SystemExit):
+            return _Step.CONTINUE
+        if self._reviewing.cancelling():  # the program has cancelled all tasks
+            self.end(raised)
+            return _Step.END
+        error = failures.uncancelled(raised)
+        judgement = self._policy.judge(error, call.duration_s, is_undecodable=not call.has_begun)
+        blame = judgement.blame
+        if source.is_lost and judgement.is_outage:
+            return _Step.CONTINUE
+        is_committed = call.committed_count > index
+        if call.has_lost_strays and not (call.is_refused or is_committed):
+            # The lane returns to an earlier record, which must not be charged with this error.
+            self._reports.failed(call, index, error)
+            may_retry = (self._goes_on or blame is Blame.NOT_NOW) and not judgement.ends_work
+            if may_retry or isinstance(error, AssignmentLost):  # that of a refused transaction
+                return _Step.CONTINUE
+        lot.attempts += blame is not Blame.NOT_NOW
+        has_attempts = blame is Blame.FAILED and lot.attempts < self._options.max_attempts
+        is_retried = has_attempts or blame is Blame.NOT_NOW
+        is_fatal = call.is_refused or is_committed or judgement.ends_work
+        if is_fatal or not (is_retried or source.has_dead_letters):
+            return self._give_up(call.current_records, error)
+        self._reports.failed(call, index, error, blame)
+        if blame is not Blame.NOT_NOW and source.has_dead_letters and call.input_size > 1:
+            self._reports.retried(Blame.FAILED)
+            return _Step.SPLIT
+        if not is_retried:
+            return await self._dead_letter(lot, call, error)
+        now_s = _now_s()
+        lot.postponed_at_s = min(lot.postponed_at_s, now_s) if blame is Blame.NOT_NOW else inf
+        delay_s = self._policy.delay_s(judgement, lot.attempts, now_s - lot.postponed_at_s)
+        self._backlog.note_failure(lot, now_s + delay_s)
+        self._reports.retried(blame)
+        return _Step.RETRY
+
+    async def _dead_letter(self, lot: Lot, call: Call, error: BaseException) -> _Step:
+        source, index = self._source, call.handled_count
+        for partition, [offset], _ in () if source.is_lost else call.in_window(index, index + 1):
+            chunk = source.window.partitions[partition].chunk_of(offset)
+            try:
+                await source.dead_letter(chunk, offset, error, lot.attempts)
+            except Exception as refusal:
+                return self._give_up(call.current_records, refusal)
+            self._finish(call, index, index + 1)
+            self._backlog.advance(lot, 1, is_success=False)
+            self._reports.dead_lettered()
+        return _Step.CONTINUE
+
+    def _give_up(self, records: list[Any], error: BaseException) -> _Step:
+        if self._error is None and records:
+            failures.name_input(error, self._source.describe(records))
+        self.end(error)
+        return _Step.END
+
+    # -- finished records ----------------------------------------------------------------------
 
     def _finish_handled(self, call: Call) -> None:
         count = min(call.outputs.finished_count() * call.input_size, call.handled_limit)
-        strays, watch = self._source.strays, call.outputs.watch
+        strays, watch = self._strays, call.outputs.watch
         if strays is None or watch is None or not strays.concern(watch):
-            self._finish(call, call.records[:count])
+            self._finish(call, 0, count)
 
-    def _finish(self, call: Call, records: list[Any]) -> None:
-        source = self._source
-        for partition, some in groupby(records, source.partition_of):
-            if partition not in call.dropped:
-                source.window.finish(partition, map(source.offset_of, some))
+    def _finish(self, call: Call, start: int, stop: int) -> None:
+        for partition, offsets, _ in call.in_window(start, stop):
+            self._source.finish(partition, offsets)
+            self._read_ahead.review(partition)
 
     # -- giving partitions up ------------------------------------------------------------------
 
-    def _keep_only_gaps(self, partitions: Collection[Hashable]) -> None:
-        self._releasing.update(partitions)
-        self._lanes.keep_only_gaps(self._releasing)
+    def _busy_partitions(self) -> list[Hashable]:
+        """A transaction or a seek takes records out of the window while their handler runs."""
+        called = {run.partition: None for call in self._calls for run in call.runs}
+        return list(self._source.window.partitions | called)
+
+    def _end_slices(self) -> None:
         for call in self._calls:
             call.end_slice()
 
+    def _keep_only_gaps(self, partitions: Collection[Hashable]) -> None:
+        self._end_slices()
+        new = [each for each in partitions if each not in self._releasing]
+        self._begin_only_below(self._gaps.ends(new, self._calls))
+
+    def _begin_only_below(self, ends: dict[Hashable, float]) -> None:
+        self._releasing |= ends
+        self._backlog.discard(ends)
+
     def _has_records(self, call: Call, partitions: Collection[Hashable]) -> bool:
-        own = set(map(self._source.partition_of, call.records)) - call.dropped
-        return not own.isdisjoint(partitions)
+        return any(
+            run.partition in partitions and call.void_from.get(run.partition) != -inf
+            for run in call.runs
+        )
 
     def _cut_off(self, partitions: Collection[Hashable]) -> None:
-        """A thread that runs on keeps its lane, so that no record of its keys overtakes it."""
+        """A thread that runs on keeps its lanes, so that no record of its keys overtakes it."""
+        starts = dict.fromkeys(partitions, -inf)
         for call, task in self._calls.items():
-            if self._has_records(call, partitions):
+            if self._has_records(call, starts):
                 self._finish_handled(call)
-                call.dropped.update(partitions)
+                call.void_from |= starts
                 if self._can_cancel and call.has_begun and call.outputs.is_open:
                     task.cancel()
-        self._lanes.drop(set(partitions))
-        self._releasing.difference_update(partitions)
+                call.is_cut_off = True
+        self._backlog.discard(starts)
         self._source.rewind(partitions)
+        for partition in partitions:
+            self._releasing.pop(partition, None)
+            self._read_ahead.review(partition)
+        self._notify()
 
     # -- tasks ---------------------------------------------------------------------------------
 
@@ -445,7 +548,8 @@ class RecordRunner:
                 self._finish_handled(call)
                 del self._calls[call]
             if task.cancelled():
-                self.end()
+                is_unasked = self._can_cancel and not task.cancelling()
+                self.end(failures.uncancelled(asyncio.CancelledError()) if is_unasked else None)
             elif (error := task.exception()) is not None:
                 self.end(error)
             self._notify()

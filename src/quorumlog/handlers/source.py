@@ -1,28 +1,61 @@
 """What the record runner needs from a consumer or a subscription."""
 
+import asyncio
 import random
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Hashable
-from typing import Any, Final, Protocol
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorumlog.handlers.defaults import DEFAULT_COMMIT_S
-from quorumlog.handlers.offsets import OffsetWindow
 from quorumlog.handlers.strays import Strays
+from quorumlog.handlers.window import Chunk, Window
 from quorumlog.runtime.cursor import Stoppable
+from quorumlog.runtime.metrics import Histogram
 
 ALREADY_WORKING: Final = "`work` is running already: call it once, with `concurrency`"
 
 CallBack = Callable[[Callable[[], object]], Awaitable[None]]
 """Runs a callback of the program to its end, in the thread where the program expects it."""
 
+Read = tuple[Hashable, Chunk, Sequence[Any]]
+"""A partition, a chunk of it, and the decoded records of that."""
+
 
 class Runner(Protocol):
-    """The part of ``RecordRunner`` that a group needs for rebalances and transactions."""
+    """The part of ``RecordRunner`` that a consumer needs."""
+
+    def add(self, reads: Iterator[Read]) -> None: ...
+
+    def set_paused(self, partitions: Collection[Hashable], is_paused: bool) -> None: ...
+
+    def note_seek(self, partition: Hashable, offset: int) -> None: ...
+
+    def beside_reading(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]": ...
 
     async def release(self, partitions: Collection[Hashable], grace_s: float) -> None: ...
 
     async def finish_current(self) -> None: ...
+
+
+class Metrics(Protocol):
+    """The part of a client's metrics that is about ``work``."""
+
+    def work_began(self, source: "Source") -> Histogram: ...
+
+    def work_ended(self, source: "Source") -> None: ...
+
+    def retried(self, name: str, cause: str) -> None: ...
+
+    def dead_lettered(self, name: str) -> None: ...
+
+
+class ClientState(NamedTuple):
+    """What handlers need to know of their client. An embedded store has the defaults."""
+
+    strays: Strays | None = None
+    has_outage: Callable[[float], bool] = lambda _: False
+    metrics: Metrics | None = None
 
 
 class Source(ABC):
@@ -30,22 +63,27 @@ class Source(ABC):
 
     Attributes:
         window: the records that were read. No commit may pass an unfinished one.
+        held_back: the partitions of which the runner wants no more records for now.
         key_of: records of one partition with equal keys are handled in order. None is no key.
+        name: its label in metrics.
+        stores_ranges: a commit also says which records above its offset are finished.
         now_s: a monotonic clock that any thread can read.
-        strays: those of its client. An embedded store has none.
     """
 
-    partition_of: Callable[[Any], Hashable]
     offset_of: Callable[[Any], int]
     key_of: Callable[[Any], Hashable]
+    time_ms_of: Callable[[Any], int]
+    stores_ranges = False
 
     def __init__(self, cursor: Stoppable, *, has_dead_letters: bool) -> None:
         self.cursor = cursor
         self.has_dead_letters = has_dead_letters
         self.has_undecodable = False
-        self.window = OffsetWindow()
-        self.strays: Strays | None = None
+        self.window = Window()
+        self.held_back: set[Hashable] = set()
+        self.client = ClientState()
         self.group: str | None = None
+        self.name = ""
         self.commit_interval_s = DEFAULT_COMMIT_S
         self.now_s: Callable[[], float] = time.monotonic
         self.rng = random.Random()
@@ -64,9 +102,24 @@ class Source(ABC):
         """The program has stopped the work, which ends within ``timeout_s``."""
         return
 
+    def set_stalled(self, partition: Hashable, is_stalled: bool) -> None:
+        """Whether other partitions may get the memory of what was fetched for this one."""
+        return
+
     def decoding_error(self, record: Any) -> BaseException | None:
         """Why ``record`` cannot be passed to the handler, if ``has_undecodable``."""
         return None
+
+    def topic_of(self, partition: Any) -> str | None:
+        """The topic to whose lag the unfinished records of ``partition`` count."""
+        return None
+
+    def finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
+        self.window.finish(partition, offsets)
+
+    @abstractmethod
+    def describe(self, records: Sequence[Any]) -> str:
+        """Where these records are, for an error. It quotes nothing of them."""
 
     @abstractmethod
     async def open(self) -> None:
@@ -77,11 +130,17 @@ class Source(ABC):
         """Wait until there are records to take, or return False at the end or after a stop."""
 
     @abstractmethod
-    def take(self, max_records: int) -> list[Any]:
-        """Add records that have arrived to the window, and return them."""
+    def wake(self) -> None:
+        """A partition has left ``held_back``."""
 
     @abstractmethod
-    async def dead_letter(self, record: Any, error: BaseException, attempts: int) -> None:
+    def take(self, max_records: int) -> Iterator[Read]:
+        """Return records that have arrived. ``held_back`` may grow with each read."""
+
+    @abstractmethod
+    async def dead_letter(
+        self, chunk: Any, offset: int, error: BaseException, attempts: int
+    ) -> None:
         """Store a record of the window as a dead letter."""
 
     @abstractmethod

@@ -63,6 +63,11 @@ class HandlerThreads:
         """Let the threads end after their present calls, without waiting for them."""
         self._calls.put(None)
 
+    def abandon(self) -> None:
+        """The work has failed, and the handlers have had their grace period. A stuck one must not
+        keep the process from exiting, and so from being restarted."""
+        atexit.unregister(self._finish)
+
     def _finish(self) -> None:
         """At the exit of the program, wait for the handlers that still run.
 

@@ -16,6 +16,7 @@ key                                 value
 ``letter-topic/`` source            :class:`~quorumlog.protocol.group_letters.LetterTopic`
 ``letters/`` topic ``/`` source     :class:`~quorumlog.protocol.group_letters.Tally`
 ``redriven/`` source ``/`` order    :class:`~quorumlog.protocol.group_letters.Redrive`
+``finished/`` source                above the position: :mod:`quorumlog.protocol.finished_ranges`
 ``unused``                          the table's time since which the group has not been used
 ``moved-in``                        how far the move from the shared table has come
 ``id``                              only in the shared table: :class:`SharedId`
@@ -59,6 +60,7 @@ GIVES: Final = "gives"
 LETTER_TOPIC: Final = "letter-topic/"
 LETTERS: Final = "letters/"
 REDRIVEN: Final = "redriven/"
+FINISHED: Final = "finished/"
 UNUSED: Final = "unused"
 MOVED_IN: Final = "moved-in"
 SHARED_ID: Final = "id"
@@ -77,7 +79,7 @@ BLOCKED: Final = "blocked/"
 RESET: Final = "reset"
 
 _OF_TOPICS: Final = (
-    *(POSITION, KAFKA_COMMIT, KAFKA_PENDING),
+    *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
     *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
     *(LETTERS, REDRIVEN),
 )

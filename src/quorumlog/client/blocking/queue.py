@@ -260,8 +260,7 @@ class _ThreadWork(Generic[V]):
             self._take,
             self._handle,
             callables.ran,
-            options,
-            inner._rng,
+            inner._policy(options),
             inner._job_durations,
             inner._shutdown,
         )
@@ -286,7 +285,10 @@ class _ThreadWork(Generic[V]):
 
     async def _run(self) -> BaseException | None:
         with closing(HandlerThreads(self._concurrency)) as self._threads:
-            return await self._runner.run(self._queue._queue._stopped)
+            error = await self._runner.run(self._queue._queue._stopped)
+            if error is not None:
+                self._threads.abandon()
+            return error
 
     async def _take(self) -> SyncJob[V]:
         job = await self._queue._queue._take_for_work(self._queue._job)

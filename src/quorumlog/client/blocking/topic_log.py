@@ -33,7 +33,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.strays import Strays
+    from quorumlog.handlers.source import ClientState
 
 
 class TopicLog(Handle):
@@ -162,8 +162,8 @@ class SyncTopicReader:
         """A read that was interrupted has to end before the next one begins."""
 
     @property
-    def _strays(self) -> "Strays":
-        return self._background.call(lambda: self._reader._strays)
+    def _for_handlers(self) -> "tuple[str, ClientState]":
+        return self._background.call(lambda: self._reader._for_handlers)
 
     @property
     def offset(self) -> int:

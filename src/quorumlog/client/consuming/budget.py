@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import count
 from math import exp
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES, DEFAULT_PREFETCH_BYTES
 
@@ -35,6 +35,10 @@ _IN_FLIGHT_SHARE: Final = 0.6
 because the allocator keeps gRPC's buffers after the pages have copied them."""
 _FIRST_CALLS: Final = 4
 """The calls to a node before its first response, because it may ignore their allowances."""
+
+
+Pauser = Literal["program", "work"]
+"""``work`` pauses a partition that is stalled, which the program does not see."""
 
 
 class _Waiter(NamedTuple):
@@ -160,9 +164,10 @@ class Account:
     def __init__(self, budget: Budget) -> None:
         self.held_bytes = self.ready_bytes = 0
         self.is_paused = self.has_head_start = False
+        self.pausers: frozenset[Pauser] = frozenset()
         self._budget = budget
         self._allowed_bytes = 0
-        self._is_closed = False
+        self.is_closed = False
 
     @property
     def wants_more(self) -> bool:
@@ -206,7 +211,7 @@ class Account:
     def admits(self, size_bytes: int) -> bool:
         """Whether the reader may keep a response that has arrived. Otherwise it ends its call."""
         budget = self._budget
-        if self._is_closed:
+        if self.is_closed:
             return False
         if self._allowed_bytes:
             self._add(allowed_bytes=-min(size_bytes, self._allowed_bytes))
@@ -231,7 +236,9 @@ class Account:
         if budget._is_exhausted or self.is_paused:
             budget._grant()
 
-    def set_paused(self, is_paused: bool) -> None:
+    def set_paused(self, is_paused: bool, by: Pauser = "program") -> None:
+        self.pausers = self.pausers | {by} if is_paused else self.pausers - {by}
+        is_paused = bool(self.pausers)
         if is_paused != self.is_paused:
             self.is_paused = is_paused
             size_bytes = self.held_bytes + self._allowed_bytes
@@ -240,7 +247,7 @@ class Account:
 
     def close(self) -> None:
         """The consumer has dropped the reader with its pages."""
-        self._is_closed = True
+        self.is_closed = True
         self._add(held_bytes=-self.held_bytes)
         self._budget._grant()
 

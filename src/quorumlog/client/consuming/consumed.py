@@ -261,14 +261,26 @@ def decoded_or_error(
         reraise_interruption(error)
         first = error
     # An exception can also come from another thread. Only one that repeats is the codec's own.
+    if not (_is_postponed(first) or _fails(codec, versions, record)):
+        raise first
+    undecodable = UndecodableValue(record, type(first).__name__)
+    undecodable.__cause__ = first
+    return undecodable
+
+
+def _is_postponed(error: Exception) -> bool:
+    from quorumlog.handlers.failures import RetryLater
+
+    return isinstance(error, RetryLater)
+
+
+def _fails(codec: Codec[V], versions: Mapping[int, int], record: ConsumedRecord) -> bool:
     try:
         _decoded(codec, versions, record)
     except Exception as error:
         reraise_interruption(error)
-        undecodable = UndecodableValue(record, type(first).__name__)
-        undecodable.__cause__ = first
-        return undecodable
-    raise first
+        return True
+    return False
 
 
 def _decoded(

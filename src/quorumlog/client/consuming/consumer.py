@@ -150,7 +150,7 @@ class Consumer(RecordSource[V]):
         super().__init__(
             wakeup or Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
-            has_checkpoint=options.checkpoint is not None,
+            checkpoint=options.checkpoint,
             commits_at_stop=options.commits_at_stop,
         )
         self.topic = topic
@@ -378,8 +378,13 @@ class Consumer(RecordSource[V]):
         )
 
     def _committable(self, partition: int, position: int) -> int:
-        window = self._wakeup.window
-        return position if window is None else window.committable((self.topic, partition), position)
+        if (work := self._wakeup.work) is None:
+            return position
+        return work.window.committable((self.topic, partition), position)
+
+    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
+        if partition in self._readers:
+            self._readers[partition].account.set_paused(is_stalled, by="work")
 
     def _reads(self, topic: str) -> bool:
         return topic == self.topic
@@ -404,6 +409,8 @@ class Consumer(RecordSource[V]):
         self.position(partition)  # raises for a partition that this consumer does not read
         offsets = await self._find_all({partition: start})
         self._move(partition, offsets[partition])
+        if self._wakeup.work is not None:
+            self._wakeup.work.runner.note_seek((self.topic, partition), offsets[partition])
         self._stream_starts.pop(partition, None)
         if not self._stream_starts:
             self._stream = None
@@ -432,22 +439,29 @@ class Consumer(RecordSource[V]):
         kept, unless other partitions need the memory. The consumer does not end while a paused
         partition has records.
         """
-        for reader in self._chosen(partition):
-            reader.account.set_paused(True)
+        self._set_paused(partition, True)
         self._cursor.clear()
         self._wakeup.head_start.end()
-        self._wakeup.notify()
 
     def resume(self, partition: int | None = None) -> None:
         """Continue at the position in a paused partition. None: in all."""
-        for reader in self._chosen(partition):
-            reader.account.set_paused(False)
+        self._set_paused(partition, False)
+
+    def _set_paused(self, partition: int | None, is_paused: bool) -> None:
+        readers = list(self._chosen(partition))
+        for reader in readers:
+            reader.account.set_paused(is_paused)
+        if self._wakeup.work is not None:
+            places = [(self.topic, each.partition) for each in readers]
+            self._wakeup.work.runner.set_paused(places, is_paused)
         self._wakeup.notify()
 
     @property
     def paused(self) -> tuple[int, ...]:
         """The partitions that are paused, sorted."""
-        return tuple(each for each in self.partitions if self._readers[each].account.is_paused)
+        return tuple(
+            each for each in self.partitions if "program" in self._readers[each].account.pausers
+        )
 
     def _chosen(self, partition: int | None) -> Iterable[PartitionReader[V]]:
         self._check_open()
@@ -561,7 +575,7 @@ class Consumer(RecordSource[V]):
                 "this consumer has no checkpoint: pass `checkpoint` to `consumer`"
             )
         self._check_no_stream()
-        if self._wakeup.window is None:  # `work` has waited for the outputs of each record
+        if self._wakeup.work is None:  # `work` has waited for the outputs of each record
             await self._wait_for_outputs()
         moved = {
             partition: position
@@ -607,7 +621,10 @@ class Consumer(RecordSource[V]):
         if self._wakeup.budget.has_surplus:
             for reader in self._rotation.paused_readers():
                 self._move(reader.partition, reader.next_offset)
-        pages = self._rotation.next_pages(fill_factor * FILL_RECORDS, self._options.max_bytes)
+        held_back = () if self._wakeup.work is None else self._wakeup.work.held_back
+        pages = self._rotation.next_pages(
+            fill_factor * FILL_RECORDS, self._options.max_bytes, held_back
+        )
         if pages:
             return pages
         if (failed := self._rotation.failed_reader()) is not None:

@@ -52,7 +52,7 @@ class MultiTopicConsumer(RecordSource[V]):
         super().__init__(
             Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
-            has_checkpoint=options.checkpoint is not None,
+            checkpoint=options.checkpoint,
             commits_at_stop=options.commits_at_stop,
         )
         self._finder = finder
@@ -147,6 +147,11 @@ class MultiTopicConsumer(RecordSource[V]):
     def _add(self, consumer: Consumer[V]) -> None:
         self._consumers = {**self._consumers, consumer.topic: consumer}
         self._rotation.append(consumer)
+        if (work := self._wakeup.work) is not None:  # it may have records of a deleted namesake
+            places = [(consumer.topic, each) for each in consumer.partitions]
+            for place in work.window.partitions.keys() & places:
+                work.runner.note_seek(place, 0)
+            work.runner.set_paused(places, False)
         self._wakeup.notify()
 
     def _drop_or_raise(self, consumer: Consumer[V], error: QuorumlogError) -> None:
@@ -232,6 +237,10 @@ class MultiTopicConsumer(RecordSource[V]):
     def _return_to_unfinished(self, topic: str, partition: int) -> None:
         if topic in self._consumers:
             self._consumers[topic]._return_to_unfinished(topic, partition)
+
+    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
+        if topic in self._consumers:
+            self._consumers[topic]._set_stalled(topic, partition, is_stalled)
 
     def _rewind(self) -> None:
         self._cursor.clear()

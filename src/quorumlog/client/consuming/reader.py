@@ -56,6 +56,7 @@ from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V
 
 if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
+    from quorumlog.handlers.source import ClientState
 
 _log = get_logger(__name__)
 
@@ -87,6 +88,11 @@ class ReaderServices:
     rng: random.Random
     outputs: OutputBarrier
     dead_letter_producer: "Callable[[str], Awaitable[Producer[bytes]]]"
+
+    def for_handlers(self) -> "ClientState":
+        from quorumlog.handlers.source import ClientState
+
+        return ClientState(self.outputs.strays, self.nodes.outages.any_within, self.nodes.metrics)
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,8 +185,10 @@ class PartitionReader(Generic[V]):
         return self.skip_removed(self.position.processed)
 
     @property
-    def lag(self) -> int:
-        """The offsets after the position. Any thread may read this."""
+    def lag(self) -> int | None:
+        """The offsets after the position, while any are to come. Any thread may read this."""
+        if self.account.is_closed or (self.ended and self.next_offset >= self._fetched_offset):
+            return None
         return max(self.high_watermark - self.next_offset, 0)
 
     def note_delivered(self, page: RecordPage[V]) -> None:
@@ -233,7 +241,7 @@ class PartitionReader(Generic[V]):
             self.error = Closed("the tasks of this consumer were cancelled: create a new one")
             raise
         finally:
-            if self._metrics is not None:
+            if self._metrics is not None and not self.ended:  # otherwise its pages still count
                 self._metrics.reader_ended(self)
             self._on_ready(self)
 

@@ -43,8 +43,8 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
     """
 
     __slots__ = (
-        "_codec",
         "_shared",
+        "codec",
         "count",
         "held_bytes",
         "is_delivered",
@@ -64,7 +64,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         self.size_bytes = page.size_bytes
         self.is_delivered = False
         self.held_bytes = 0
-        self._codec = codec
+        self.codec = codec
         self.count = page.offset_count
         self._shared = SharedRecords.of(topic, partition, page) if len(page.counts) > 1 else None
 
@@ -74,7 +74,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         return min(self.count, self.end - self.position.returned)
 
     def decode(self, start: int) -> Items[ConsumedRecord[V]]:
-        page, codec = self.page, self._codec
+        page, codec = self.page, self.codec
         first = start if start > page.start else page.start
         # The position after a record is the offset of the next one, so it passes removed offsets.
         positions: Iterable[int]
@@ -123,7 +123,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         elif after < page.base_offsets[number] + page.counts[number]:
             end = after
         batch = page.batch(number)
-        consumed = ConsumedBatch(self.topic, self.partition, start, batch, end, self._codec)
+        consumed = ConsumedBatch(self.topic, self.partition, start, batch, end, self.codec)
         if self._shared is not None:
             self._shared.lend_to(consumed)
         return consumed, after
@@ -182,6 +182,12 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
     def fill(self, pages: Iterable[RecordPage[V]]) -> None:
         self._pages = filled = deque(pages)
         self.filled_count = sum(map(_COUNT, filled))
+
+    def remove_pages(self) -> Iterable[RecordPage[V]]:
+        """No position moves."""
+        pages = self._pages
+        self.clear()
+        return pages
 
     def take_batch(self, handling: Handling | None = None) -> ConsumedBatch[V] | None:
         """Return the remaining records of the next batch, or None if there is none."""

@@ -37,7 +37,7 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import V
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.offsets import OffsetWindow
+    from quorumlog.handlers.source import Source
 
 _TAKE_BYTES: Final = 2 * 1024 * 1024
 """An Arrow stream takes up to this much for one change of threads."""
@@ -55,7 +55,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     """The Arrow columns that say where a record is from."""
 
     def __init__(
-        self, wakeup: "Wakeup", *, is_bounded: bool, has_checkpoint: bool, commits_at_stop: bool
+        self, wakeup: "Wakeup", *, is_bounded: bool, checkpoint: str | None, commits_at_stop: bool
     ) -> None:
         self._cursor: RecordCursor[V] = RecordCursor()
         self._wakeup = wakeup
@@ -65,7 +65,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._error: QuorumlogError | None = None
         self._is_open = False
         self._handling = Handling(may_commit=commits_at_stop)
-        self._has_checkpoint = has_checkpoint
+        self._checkpoint = checkpoint
+        self._has_checkpoint = has_checkpoint = checkpoint is not None
         self._commits_at_stop = has_checkpoint and commits_at_stop
         """The first ``commit`` ends this: such a program may have buffered the later records."""
         self._warns_of_rest = self._commits_at_stop
@@ -111,6 +112,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     @abstractmethod
     def _return_to_unfinished(self, topic: str, partition: int) -> None:
         """Continue at the first record that ``work`` has not finished."""
+
+    @abstractmethod
+    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
+        """As ``Source.set_stalled``."""
 
     @abstractmethod
     def _check_open(self) -> None:
@@ -478,12 +483,12 @@ class Wakeup:
         head_start: decides which partition gets the first turn, among all readers that this task
             waits for. A *reader* fetches one partition.
         budget: the memory of these readers.
-        window: their records that ``work`` has taken, while it runs.
+        work: while ``work`` runs. Its window limits every commit.
     """
 
     def __init__(self, max_bytes: int, prefetch_bytes: int) -> None:
         self.budget = Budget(max_bytes, prefetch_bytes, self.notify)
-        self.window: OffsetWindow | None = None
+        self.work: Source | None = None
         self.head_start = HeadStart(self.notify)
         self._waiting: asyncio.Future[bool] | None = None
 

@@ -5,7 +5,7 @@ in only a few of them at a time, so only these are kept in order, and looked at.
 """
 
 from bisect import insort
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from itertools import count
 from math import inf
 from time import monotonic
@@ -72,7 +72,8 @@ class Rotation(Generic[V]):
 
     def replace(self, old: PartitionReader[V], new: PartitionReader[V]) -> None:
         self._ranks[new] = self._ranks[old]
-        new.account.set_paused(old.account.is_paused)
+        for pauser in old.account.pausers:
+            new.account.set_paused(True, pauser)
         new.high_watermark = old.high_watermark
         self.remove(old)
 
@@ -101,11 +102,14 @@ class Rotation(Generic[V]):
         """Whether the program has got records since it last asked for more."""
         return any(page.position.processed != page.position.returned for _, page in self._turns)
 
-    def next_pages(self, max_records: int, max_bytes: int) -> list[RecordPage[V]]:
+    def next_pages(
+        self, max_records: int, max_bytes: int, held_back: Collection[object] = ()
+    ) -> list[RecordPage[V]]:
         """Return the next pages up to about these limits. The program must be asking for more.
 
         A page stays with its reader until the position has passed it, so the result may be dropped.
         It is empty if nothing has arrived, or if it is the turn of :meth:`failed_reader`.
+        The partitions ``held_back`` keep their turns.
         """
         readers = self._end_turns() if self._turns else self.ready
         head_start, turns = self._head_start, self._turns
@@ -117,6 +121,8 @@ class Rotation(Generic[V]):
                 if reader.account.is_paused:
                     if reader.pages:  # the budget does not count decoded records
                         reader.pages[0].rest = NO_ITEMS
+                    continue
+                if held_back and (reader.topic, reader.partition) in held_back:
                     continue
                 if not reader.pages:
                     return pages  # its error is next
@@ -175,4 +181,4 @@ class Rotation(Generic[V]):
             elif returned > page.page.start:
                 begun.append(reader)
         self._turns = []
-        return begun + [each for each in ready if each not in begun] if begun else ready
+        return list(dict.fromkeys(begun + ready)) if begun else ready

@@ -1,18 +1,17 @@
 """A consumer as the source of ``work`` (``handlers/source.py``)."""
 
 from abc import abstractmethod
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
+from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
-from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import InvalidArgument, QuorumlogError, UndecodableValue, WrongContext
-from quorumlog.handlers.failures import reason_of
-from quorumlog.handlers.offsets import Chunk, OffsetWindow
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner, Source
+from quorumlog.handlers.failures import postponement, reason_of, span_of
+from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.runtime import checks
@@ -21,8 +20,7 @@ from quorumlog.types import given_time_ms
 if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
 
-_TOPIC_AND_PARTITION: Final = slice(5, 7)
-"""The fields of a ``ConsumedRecord``. An index is faster than a name."""
+_MAX_NAMED: Final = 10
 
 
 def check_follow(follow: bool | None, *, is_following: bool) -> None:
@@ -34,12 +32,9 @@ def check_follow(follow: bool | None, *, is_following: bool) -> None:
 
 
 class TopicSource(Source):
-    """What consumers with and without a group share: their cursor, and the dead-letter topic.
+    """What consumers with and without a group share: their cursor, and the dead-letter topic."""
 
-    An undecodable record takes its turn like others, with the error as its value.
-    """
-
-    partition_of = itemgetter(_TOPIC_AND_PARTITION)
+    time_ms_of = attrgetter("timestamp_ms")
     offset_of = itemgetter(0)
     key_of = attrgetter("key")
     cursor: RecordCursor[Any]
@@ -51,7 +46,7 @@ class TopicSource(Source):
         if dead_letter_topic is not None:
             checks.text("dead_letter_topic", dead_letter_topic)
         self.rng = services.rng
-        self.strays = services.outputs.strays
+        self.client = services.for_handlers()
         self._services = services
         self._dead_letter_topic = dead_letter_topic
         self._producer: Producer[bytes] | None = None
@@ -68,20 +63,43 @@ class TopicSource(Source):
     @abstractmethod
     def _reads(self, topic: str) -> bool: ...
 
-    def take(self, max_records: int) -> list[Any]:
-        taken: list[ConsumedRecord[Any]] = []
-        while len(taken) < max_records and (page := self.cursor.first_page()) is not None:
-            try:
-                records = self.cursor.take_many([], max_records - len(taken), max_pages=1)
-            except UndecodableValue as error:
-                self.has_undecodable = True
-                records = [cast("ConsumedRecord[Any]", error.record)._replace(value=error)]
-            if records:
-                size_bytes = page.size_bytes * len(records) // page.count
-                chunk = Chunk(list(map(self.offset_of, records)), size_bytes, page)
-                self.window.add((page.topic, page.partition), chunk)
-                taken += records
-        return taken
+    def take(self, max_records: int) -> Iterator[Read]:
+        for page in self.cursor.remove_pages():
+            place = page.topic, page.partition
+            while not (page.is_finished or place in self.held_back or self.cursor.is_stopped):
+                self.cursor.fill([page])
+                yield from self._take_from(page, max_records)
+
+    def _take_from(self, page: RecordPage[Any], max_records: int) -> Iterator[Read]:
+        place, is_postponed = (page.topic, page.partition), False
+        try:
+            records = self.cursor.take_many([], max_records)
+        except UndecodableValue as error:
+            self.has_undecodable, is_postponed = True, postponement(error) is not None
+            records = [in_place_of(error)]
+        if records and (records := self._unfinished_among(place, records)):
+            offsets = list(map(self.offset_of, records))
+            size_bytes = page.size_bytes * len(records) // page.count
+            part = PagePart(page.page, offsets[0], offsets[-1] + 1, *place)
+            yield place, RecordChunk(offsets, size_bytes, page.codec, part), records
+            if is_postponed:  # the codec may work again when it is this record's turn
+                self.window.partitions[place].spent.update(offsets)
+
+    def _unfinished_among(self, place: Any, records: list[Any]) -> list[Any]:
+        return records
+
+    def topic_of(self, partition: tuple[str, int]) -> str:
+        return partition[0]
+
+    def describe(self, records: Sequence[Any]) -> str:
+        offsets: dict[str, list[int]] = {}
+        for record in records:
+            offsets.setdefault(f"{record.topic}/{record.partition}", []).append(record.offset)
+        places = [f"{name}@{span_of(some)}" for name, some in offsets.items()]
+        if len(records) == 1:
+            return f"record {places[0]}"
+        more = " and further partitions" if len(places) > _MAX_NAMED else ""
+        return f"a batch of {len(records)} records in {', '.join(places[:_MAX_NAMED])}{more}"
 
     def note_stop(self, timeout_s: float) -> None:
         self._services.outputs.shutdown.begin(timeout_s)
@@ -89,8 +107,10 @@ class TopicSource(Source):
     def decoding_error(self, record: Any) -> BaseException | None:
         return record.value if isinstance(record.value, UndecodableValue) else None
 
-    async def dead_letter(self, record: Any, error: BaseException, attempts: int) -> None:
-        stored = self._as_stored(record)
+    async def dead_letter(
+        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
+    ) -> None:
+        stored = chunk.stored(offset)
         added = {
             headers.ORIGIN_TOPIC: stored.topic,
             headers.ORIGIN_PARTITION: stored.partition,
@@ -107,21 +127,15 @@ class TopicSource(Source):
             timestamp=given_time_ms(stored),
         )
 
-    def _as_stored(self, record: ConsumedRecord[Any]) -> ConsumedRecord:
-        """``record`` without the codec, and without what its handler has changed."""
-        offset = record.offset
-        chunks = self.window.chunks(self.partition_of(record))
-        page: RecordPage[Any] = next(each.origin for each in chunks if offset in each.offsets)
-        part = PagePart(page.page, offset, offset + 1, page.topic, page.partition)
-        return next(next(part.record_runs()))
-
     def close(self) -> None:
         if self._producer is not None:
             self._producer.abort()
 
 
 class _Readers(Protocol):
-    window: OffsetWindow | None
+    work: Source | None
+
+    def notify(self) -> None: ...
 
 
 class _Consumer(Protocol):
@@ -129,7 +143,7 @@ class _Consumer(Protocol):
 
     _cursor: RecordCursor[Any]
     _services: ReaderServices
-    _has_checkpoint: bool
+    _checkpoint: str | None
     _commits_at_stop: bool
     _warns_of_rest: bool
 
@@ -139,6 +153,8 @@ class _Consumer(Protocol):
     def _reads(self, topic: str) -> bool: ...
 
     def _return_to_unfinished(self, topic: str, partition: int) -> None: ...
+
+    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None: ...
 
     async def _fill(self, timeout_s: float | None) -> bool | None: ...
 
@@ -150,14 +166,15 @@ class CheckpointSource(TopicSource):
 
     def __init__(self, consumer: _Consumer, dead_letter_topic: str | None) -> None:
         super().__init__(consumer._cursor, consumer._services, dead_letter_topic)
+        self.name = consumer._checkpoint or ""
         self._consumer = consumer
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
         consumer = self._consumer
-        if consumer._wakeup.window is not None:
+        if consumer._wakeup.work is not None:
             raise WrongContext(ALREADY_WORKING)
         super().attach(runner, call_back)
-        consumer._wakeup.window = self.window
+        consumer._wakeup.work = self
         consumer._commits_at_stop = consumer._warns_of_rest = False
 
     def _reads(self, topic: str) -> bool:
@@ -166,9 +183,16 @@ class CheckpointSource(TopicSource):
     async def wait(self) -> bool:
         return bool(await self._consumer._fill(None))
 
+    def wake(self) -> None:
+        self._consumer._wakeup.notify()
+
+    def set_stalled(self, partition: Any, is_stalled: bool) -> None:
+        topic, number = partition
+        self._consumer._set_stalled(topic, number, is_stalled)
+
     async def commit(self, *, is_last: bool) -> None:
         try:
-            if self._consumer._has_checkpoint:
+            if self._consumer._checkpoint is not None:
                 await self._consumer._commit_processed(has_finished=True)
         except QuorumlogError as error:
             if is_last or not can_retry(error):
@@ -182,4 +206,4 @@ class CheckpointSource(TopicSource):
 
     def close(self) -> None:
         super().close()
-        self._consumer._wakeup.window = None
+        self._consumer._wakeup.work = None

@@ -59,7 +59,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.selection_feed import Slot
-    from quorumlog.handlers.strays import Strays
+    from quorumlog.handlers.source import ClientState
     from quorumlog.log.key_index.search import Searcher
 
 
@@ -367,8 +367,8 @@ class TopicReader:
         self.reads_ahead = True
 
     @property
-    def _strays(self) -> "Strays":
-        return self._client._outputs.strays
+    def _for_handlers(self) -> "tuple[str, ClientState]":
+        return self._topic, self._client._reader_services.for_handlers()
 
     def filter_by(self, wanted: ReadFilter) -> None:
         self._wanted = wanted

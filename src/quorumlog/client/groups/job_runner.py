@@ -1,7 +1,7 @@
 """Runs a handler for the jobs of a queue consumer: the loop behind ``queue.work``.
 
 A *job* is a record that a queue has delivered. The runner has ``concurrency`` tasks. Each takes a
-job, calls the handler, and settles the job with an *outcome*:
+job, calls the handler, and settles the job with an *outcome* (``handlers/policy.py``):
 
 ====================================  ========================================================
 the handler                           the job is
@@ -9,6 +9,7 @@ the handler                           the job is
 returns                               accepted
 raises ``Reject``, or cannot decode   rejected: it becomes a dead letter
 raises another error, or is too slow  released: it is delivered again after a growing delay
+raises ``RetryLater``, or an outage   postponed: given back with a delay
 is cut off at the end of the work     given back: this attempt does not count
 meets the loss of a recovery          given back, and the work ends with that error
 ====================================  ========================================================
@@ -22,18 +23,20 @@ of the client. The blocking client uses it too, with a ``handler`` that passes e
 """
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
+from math import inf
 from time import perf_counter
 from typing import Any, Final, Generic, cast
 
-from quorumlog.client.groups.jobs import J, Reject, rejected, released
+from quorumlog.client.groups.jobs import J, Reject, postponed, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.handlers.failures import is_after_loss, is_personal, reason_of, unwrapped
-from quorumlog.handlers.options import HANDLER, WorkOptions
+from quorumlog.handlers.failures import is_personal, name_input, reason_of, unwrapped
+from quorumlog.handlers.options import HANDLER
+from quorumlog.handlers.policy import Blame, FailurePolicy, PostponedLog
+from quorumlog.handlers.timeouts import late_message
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.runtime.metrics import Histogram
@@ -60,8 +63,7 @@ class JobRunner(Generic[J]):
         get: Callable[[], Awaitable[J]],
         handler: Callable[[J], Awaitable[object]],
         check: Callable[[str, object], object],
-        options: WorkOptions,
-        rng: random.Random,
+        policy: FailurePolicy,
         durations: Histogram | None,
         shutdown: Shutdown,
     ) -> None:
@@ -78,8 +80,11 @@ class JobRunner(Generic[J]):
         self._get = get
         self._handler = handler
         self._check = check
-        self._options = options
-        self._rng = rng
+        self._policy = policy
+        self._options = policy.options
+        self._postponed = PostponedLog(policy.options)
+        self._postponed_at_s = inf
+        """The first "not now" since the last success. The cluster does not count those of a job."""
         self._context = copy_context()
         self._tasks: dict[asyncio.Task[Any], J | None] = {}
         """The job of each task. None: it waits for one."""
@@ -177,63 +182,66 @@ class JobRunner(Generic[J]):
 
     async def _outcome_of(self, job: J) -> Outcome:
         """Call the handler, and return what becomes of ``job``."""
-        limit_s = self._options.timeout_s
-        timeout = None
         # If the handler forks, the child returns here too. It must exit, and not take further jobs.
         forks = affinity.forks()
+        began_s = self._loop.time()
         try:
             with hooks.tracer.process(job), job._collecting_outputs():
-                if limit_s is None:
-                    result = await self._handler(job)
-                else:
-                    async with asyncio.timeout(limit_s) as timeout:
-                        result = await self._handler(job)
+                result = await self._handler(job)
         except BaseException as error:
             if affinity.forks() != forks:
                 affinity.exit_child(error)
             if self._loop.is_closed():
                 raise  # the garbage collector closes this coroutine
-            return self._after_error(job, error, timeout is not None and timeout.expired())
+            return self._after_error(job, error, self._loop.time() - began_s)
         if affinity.forks() != forks:
             affinity.exit_child(None)
         # A handler that catches its cancellation returns without having finished.
         if self._is_cutting_off():
             return GIVEN_BACK
-        if timeout is not None and timeout.expired():
-            return self._after_error(job, TimeoutError(), is_late=True)
         if result is not None:
             try:
                 self._check(HANDLER, result)
             except ConfigError as error:
                 self._fail(error)
                 return GIVEN_BACK
+        self._postponed_at_s = inf
         return ACCEPTED
 
-    def _after_error(self, job: J, raised: BaseException, is_late: bool) -> Outcome:
-        """Log the error of a handler, and return the outcome. ``is_late``: its time was over."""
-        options = self._options
+    def _after_error(self, job: J, raised: BaseException, duration_s: float) -> Outcome:
+        """Log the error of a handler, and return the outcome."""
         error = unwrapped(raised)
+        # An error about another record is ordinary.
+        is_undecodable = isinstance(error, UndecodableValue) and error.record is job.record
+        judgement = self._policy.judge(raised, duration_s, is_undecodable=is_undecodable)
+        where = f"record {job.topic}/{job.partition}@{job.offset}"
         if isinstance(error, Reject):
             return rejected(text_of(error))
-        if is_after_loss(error):
-            self._fail(raised)
+        if isinstance(error, asyncio.CancelledError) and self._is_cutting_off():
             return GIVEN_BACK
-        is_cancelled = isinstance(error, asyncio.CancelledError)
-        if not (is_cancelled and self._is_cutting_off()):
-            _log.warning(
-                "job_failed", job=repr(job), error="", exc_info=raised, describe=options.describe
-            )
-        if not (is_cancelled or isinstance(error, Exception) or options.survives):
+        if judgement.ends_work:
+            name_input(raised, where)
             self._fail(raised)
+        if judgement.blame is Blame.NOT_NOW:
+            if judgement.ends_work:
+                return GIVEN_BACK
+            self._postponed.note(where, raised)
+            now_s = self._loop.time()
+            self._postponed_at_s = min(self._postponed_at_s, now_s)
+            return postponed(self._policy.delay_s(judgement, 0, now_s - self._postponed_at_s))
+        describe = self._options.describe
+        _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
         if self._is_cutting_off():
             return GIVEN_BACK
-        # Another attempt cannot decode this value either. An error about another record is
-        # ordinary.
-        if isinstance(error, UndecodableValue) and error.record is job.record:
+        if judgement.blame is Blame.REJECTED:
             return rejected(str(error))
-        reason = reason_of(error, job.headers)
-        if is_late:
-            reason = f"the handler has not ended within {options.timeout_s:g} s"
-        elif isinstance(error, SystemExit) and not is_personal(job.headers):
-            reason = f"RuntimeError: the handler has called sys.exit({text_of(error)})"
-        return released(options.delay_s(job.attempt, self._rng), reason)
+        return released(self._policy.delay_s(judgement, job.attempt, 0), self._reason(job, error))
+
+    def _reason(self, job: J, error: BaseException) -> str:
+        if (limit_s := self._options.timeout_s) is not None and text_of(error) == late_message(
+            limit_s
+        ):
+            return text_of(error)
+        if isinstance(error, SystemExit) and not is_personal(job.headers):
+            return f"RuntimeError: the handler has called sys.exit({text_of(error)})"
+        return reason_of(error, job.headers)

@@ -63,8 +63,8 @@ if TYPE_CHECKING:
 
 _log = get_logger(__name__)
 
-PARTITIONS_PER_WRITE: Final = 300
-"""The partitions in one transaction, which has up to three changes for each of them."""
+PARTITIONS_PER_WRITE: Final = 200
+"""The partitions in one transaction, which has up to five changes for each of them."""
 
 RETRY_S: Final = 0.2
 """A member waits this long before it repeats a call or joins again."""

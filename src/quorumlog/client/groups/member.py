@@ -33,7 +33,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
@@ -56,6 +56,7 @@ from quorumlog.client.groups.joining import (
 )
 from quorumlog.client.groups.missing_positions import Entries, MissingPositions
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.output_barrier import ConsumerOutputs
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
@@ -75,6 +76,14 @@ from quorumlog.errors import (
 )
 from quorumlog.program_warnings import warn_of_loss
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.finished_ranges import (
+    MAX_RANGES,
+    NO_RANGES,
+    FinishedRanges,
+    decode_ranges,
+    encode_ranges,
+    finished_key,
+)
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
@@ -96,6 +105,8 @@ _RENEWAL_DUE_SHARE: Final = 0.7
 """A renewal is due when less than this share of the lease's time is left."""
 _END_CHECK_S: Final = 0.2
 _IDLE_S: Final = 3600.0
+_RANGES_PER_COMMIT: Final = 10 * MAX_RANGES
+"""These fit into one command of a table."""
 _NOT_RENEWED: Final = "no renewal of its lease was confirmed"
 
 
@@ -154,6 +165,9 @@ class _Owned:
         reader: has the other two positions. It runs once the program knows of the partition.
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
         requested: the position of the last commit, which may still be on its way.
+        finished: the records above the position that are known to be finished. Each commit stores
+            them. ``committed_finished`` are those that the group has.
+        newest_ms: when the last record that ``work`` has taken was appended.
     """
 
     place: TopicPartition
@@ -166,6 +180,9 @@ class _Owned:
     reading: "asyncio.Task[None] | None" = None
     is_deleted: bool = False
     requested: int = 0
+    finished: FinishedRanges = NO_RANGES
+    committed_finished: FinishedRanges = NO_RANGES
+    newest_ms: int = 0
 
     @property
     def is_uncommitted(self) -> bool:
@@ -224,6 +241,7 @@ class Member(Generic[V]):
         self._lost: list[TopicPartition] = []
         """Given up without a commit, and the program has not been told yet."""
         self._rebalance: Rebalance | None = None
+        self._read_during: Rebalance | None = None
         self._error: QuorumlogError | None = None
         self._outage: QuorumlogError | None = None
         """It is raised once, and the member continues to try to join."""
@@ -375,7 +393,8 @@ class Member(Generic[V]):
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
         for chunk in _chunks(list(assigned)):
-            stored = await self.table.get_many(missing_positions.keys_of(chunk))
+            wanted = [*missing_positions.keys_of(chunk), *map(finished_key, chunk)]
+            stored = await self.table.get_many(wanted)
             for source in chunk:
                 await self._offer(lease, source, assigned[source], stored)
         # The program has never seen these partitions, so they are released without a rebalance.
@@ -419,7 +438,7 @@ class Member(Generic[V]):
             return
         stored = entries.get(position_key(source))
         served = 0 if stored is None else stored.revision
-        self._offered[place] = _Owned(
+        owned = self._offered[place] = _Owned(
             place,
             source,
             change.key,
@@ -428,6 +447,9 @@ class Member(Generic[V]):
             position,
             self._reader(place, position),
         )
+        ranges = entries.get(finished_key(source))
+        if ranges is not None and ranges.revision == served:
+            owned.finished = owned.committed_finished = decode_ranges(ranges.value, position)
 
     def _fail(self, error: QuorumlogError) -> None:
         self._error = error
@@ -657,7 +679,7 @@ class Member(Generic[V]):
         self._check_lease()
         if self._rebalance is None and (self._lost or self._recalled or self._offered):
             self._rebalance = self._next_rebalance()
-        if self._rebalance is not None:
+        if self._rebalance is not None and self._rebalance is not self._read_during:
             self.step_at_s = -inf
             return self._rebalance
         if self._outage is not None:
@@ -667,9 +689,16 @@ class Member(Generic[V]):
             for reader in self._rotation.paused_readers():
                 owned = self._owned[TopicPartition(reader.topic, reader.partition)]
                 self._move(owned, reader.next_offset)
-        if pages := self._rotation.next_pages(max_records, self.options.reader.max_bytes):
+        held_back: Collection[object] = () if self.work is None else self.work.held_back
+        if self._rebalance is not None:
+            held_back = {*held_back, *self._rebalance.partitions}
+        if pages := self._rotation.next_pages(
+            max_records, self.options.reader.max_bytes, held_back
+        ):
             self.cursor.fill(pages)
             return True
+        if self._rebalance is not None:
+            return None
         failed = self._rotation.failed_reader()
         if failed is not None and failed.error is not None:
             if not self._finder.drops(failed.topic, failed.error):
@@ -721,11 +750,25 @@ class Member(Generic[V]):
             self._wakeup.head_start.offer(turns[0].reader, turns[0].served)
         return Rebalance("assigned", sorted(offered))
 
+    def read_during(self, rebalance: Rebalance | None) -> None:
+        """Let :meth:`step` return the records of the other partitions, instead of ``rebalance``."""
+        self._read_during = rebalance
+        self.wake()
+
+    def wake(self) -> None:
+        self._wakeup.notify()
+
+    def keeps(self, place: TopicPartition) -> bool:
+        """Whether the program has the partition, and no rebalance is about it."""
+        is_moving = self._rebalance is not None and place in self._rebalance.partitions
+        return place in self._owned and not is_moving
+
     async def finish(self, rebalance: Rebalance) -> None:
         """The program's callback has returned. Hand over the partitions that were revoked."""
         if rebalance is not self._rebalance:
             return
         self._rebalance = None
+        self.wake()
         if rebalance.kind == "lost":
             self._lost.clear()
         elif rebalance.kind == "revoked":
@@ -758,6 +801,8 @@ class Member(Generic[V]):
             self._stop_reading(owned)
             self._rotation.remove(owned.reader)
             self._recalled.pop(owned.place, None)
+        if self.work is not None:
+            self.work.runner.set_paused([each.place for each in dropped], False)
         # The next owner reads the uncommitted records again, so their outputs must not be committed
         # here.
         self.generation += any(each.is_uncommitted for each in dropped)
@@ -772,7 +817,9 @@ class Member(Generic[V]):
     @property
     def paused(self) -> list[TopicPartition]:
         return sorted(
-            place for place, owned in self._owned.copy().items() if owned.reader.account.is_paused
+            place
+            for place, owned in self._owned.copy().items()
+            if "program" in owned.reader.account.pausers
         )
 
     def set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
@@ -782,11 +829,21 @@ class Member(Generic[V]):
             raise InvalidArgument(f"partition {partition} needs a topic: pass `topic` too")
         if topic is not None:
             self._check_topic(topic)
-        for place, owned in self._owned.items():
-            if topic in (None, place.topic) and partition in (None, place.partition):
-                owned.reader.account.set_paused(is_paused)
+        chosen = [
+            place
+            for place in self._owned
+            if topic in (None, place.topic) and partition in (None, place.partition)
+        ]
+        for place in chosen:
+            self._owned[place].reader.account.set_paused(is_paused)
+        if self.work is not None:
+            self.work.runner.set_paused(chosen, is_paused)
         self._wakeup.head_start.end()
         self._notify()
+
+    def set_stalled(self, place: TopicPartition, is_stalled: bool) -> None:
+        if place in self._owned:
+            self._owned[place].reader.account.set_paused(is_stalled, by="work")
 
     def reads(self, topic: str) -> bool:
         return topic in self._finder.names or self._finder.matches(topic)
@@ -829,6 +886,9 @@ class Member(Generic[V]):
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
         self._move(owned, offset)
+        owned.finished = NO_RANGES
+        if self.work is not None:
+            self.work.runner.note_seek(place, offset)
 
     def _move(self, owned: _Owned, offset: int) -> None:
         self._stop_reading(owned)
@@ -839,9 +899,23 @@ class Member(Generic[V]):
         self._notify()
 
     def _committable(self, owned: _Owned, position: int) -> int:
-        return (
-            position if self.work is None else self.work.window.committable(owned.place, position)
-        )
+        """This also brings ``finished`` up to date."""
+        if self.work is None or (window := self.work.window.partitions.get(owned.place)) is None:
+            return position
+        owned.finished = owned.finished.updated(window.finished_ranges(), owned.newest_ms)
+        return self.work.window.committable(owned.place, position)
+
+    def unfinished_among(
+        self, place: TopicPartition, records: list[ConsumedRecord[V]]
+    ) -> list[ConsumedRecord[V]]:
+        """Call this with all records that ``work`` takes."""
+        owned = self._owned[place]
+        owned.newest_ms = records[-1].timestamp_ms
+        if records[0].offset >= owned.finished.end:
+            return records
+        if any(owned.finished.is_outdated_by(each.offset, each.timestamp_ms) for each in records):
+            owned.finished = NO_RANGES
+        return [each for each in records if not owned.finished.covers(each.offset)]
 
     def return_to_unfinished(self, place: TopicPartition) -> None:
         """Continue at the first record that ``work`` has not finished."""
@@ -853,7 +927,7 @@ class Member(Generic[V]):
 
     def end_work(self) -> None:
         """All records before the positions are finished, and their outputs are stored."""
-        self.work = None
+        self.work = self._read_during = None
         self.mark_processed()
         self.known_generation = self.generation
         self._outputs.skip_all()
@@ -957,8 +1031,9 @@ class Member(Generic[V]):
                 for owned, position in positions.items()
                 if position != owned.committed
             }
+            finished = _ranges_to_store(positions)
             leaving = dict.fromkeys(released)
-            touched = [each for each in {**moved, **leaving} if not each.is_deleted]
+            touched = [each for each in {**moved, **finished, **leaving} if not each.is_deleted]
             try:
                 if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
@@ -967,8 +1042,8 @@ class Member(Generic[V]):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
                     for owned in chunk:
                         transaction.if_revision(owned.key, owned.epoch)
-                        if owned in moved:
-                            transaction.put(position_key(owned.source), b"%d" % moved[owned])
+                        if owned in moved or owned in finished:
+                            _put_position(transaction, owned, positions[owned], finished.get(owned))
                         if owned in leaving:
                             gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
                             transaction.delete(owned.key).delete(gives)
@@ -979,12 +1054,38 @@ class Member(Generic[V]):
                 return AssignmentLost(self.group) if is_lost else error
             for owned, position in moved.items():
                 owned.committed = position
+            for owned, ranges in finished.items():
+                owned.committed_finished = ranges
             return {owned.place: position for owned, position in moved.items()}
 
     async def _wait_for_outputs(self) -> None:
         """Raises the error of an output that was lost, whose input must be delivered again."""
         if (loss := await self._outputs.first_loss()) is not None:
             raise loss
+
+
+def _ranges_to_store(positions: Mapping[_Owned, int]) -> dict[_Owned, FinishedRanges]:
+    """Those that a commit of ``positions`` has to write, or to delete if they are empty."""
+    changed, room = {}, _RANGES_PER_COMMIT
+    for owned, position in positions.items():
+        ranges = owned.finished.above(position, min(room, MAX_RANGES))
+        if ranges != owned.committed_finished or (ranges.edges and position != owned.committed):
+            changed[owned] = ranges
+            room -= len(ranges.edges) // 2
+    return changed
+
+
+def _put_position(
+    transaction: AsyncTransaction[bytes],
+    owned: _Owned,
+    position: int,
+    ranges: FinishedRanges | None,
+) -> None:
+    transaction.put(position_key(owned.source), b"%d" % position)
+    if ranges == NO_RANGES:
+        transaction.delete(finished_key(owned.source))
+    elif ranges is not None:
+        transaction.put(finished_key(owned.source), encode_ranges(ranges, position))
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:

@@ -37,6 +37,8 @@ from quorumlog.errors import (
 from quorumlog.handlers.coroutines import awaiting
 from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
 from quorumlog.handlers.options import WorkOptions, check_for_tasks
+from quorumlog.handlers.policy import FailurePolicy
+from quorumlog.handlers.timeouts import limited
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.protocol.names import (
@@ -308,6 +310,10 @@ class Queue(KeepsFormerNames, Generic[V]):
             await self._wait(session)
         raise StopAsyncIteration
 
+    def _policy(self, options: WorkOptions) -> FailurePolicy:
+        has_outage = self._services.tables.nodes.outages.any_within
+        return FailurePolicy(options, self._rng, has_outage, has_other_takers=True)
+
     async def _take_for_work(self, kind: Callable[..., J]) -> J:
         """As :meth:`take` for an open queue, but only log an outage, and wait while the client's
         handlers pause."""
@@ -400,14 +406,17 @@ async def work_in_tasks(
     """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
     check_for_tasks(handler, stop)
     await queue.open()
-    with awaiting(handler) as handle:
+    is_ordered = queue._options.settings.ordered
+    with (
+        awaiting(handler) as awaited,
+        limited(awaited, options.timeout_s, keeps_order=is_ordered) as handle,
+    ):
         check = callables.refuse_generator
         runner = JobRunner(
             partial(queue._take_for_work, Job),
             handle,
             check,
-            options,
-            queue._rng,
+            queue._policy(options),
             queue._job_durations,
             queue._shutdown,
         )

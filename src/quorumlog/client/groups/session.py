@@ -26,8 +26,8 @@ from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
-from quorumlog.handlers.failures import is_cluster_failure
 from quorumlog.handlers.outputs import HandlerOutputs
+from quorumlog.handlers.policy import is_unserved
 from quorumlog.handlers.strays import Verdict
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
@@ -343,7 +343,7 @@ class Session:
     def _after_lost_output(self, partition: int, offset: int, loss: Verdict) -> Outcome:
         reason = f"a produced record was not stored: {loss.error}"
         _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
-        if not loss.is_own or is_cluster_failure(loss.error):
+        if not loss.is_own or is_unserved(loss.error):
             return GIVEN_BACK
         delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
         return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])

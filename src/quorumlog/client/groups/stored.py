@@ -73,6 +73,7 @@ class StoredGroup:
         self._has_kafka_consumers = False
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
+        self._finished_keys: list[str] = []
         self._notes: list[Source] = []
         """The partitions with a note of a commit of Kafka's protocol."""
         self._placeholders: dict[Source, int] = {}
@@ -115,6 +116,8 @@ class StoredGroup:
                 self.members.append(
                     GroupMember(member_id, instance, member.client, tuple(member.topics))
                 )
+        elif prefix == keys.FINISHED:
+            self._finished_keys.append(entry.key)
         elif prefix == keys.SEAT:
             self._add_assignment(entry)
         elif prefix == keys.SETTINGS:
@@ -202,6 +205,7 @@ class StoredGroup:
         sources.sort(key=lambda each: each.partition)
         return [
             *(f"{keys.POSITION}{each}" for each in sources if each in self.positions),
+            *(key for key in self._finished_keys if keys.topic_in(key) in topics),
             *(note_key(each) for each in self._notes if each.topic in topics),
             *(f"{keys.REDRIVE}{each}" for each in self.redriven if each.topic in topics),
             *(key for key in self.redrive_keys if keys.topic_in(key) in topics),

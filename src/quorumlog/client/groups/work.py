@@ -1,14 +1,19 @@
 """A member of a consumer group as the source of ``work`` (``handlers/source.py``)."""
 
-from collections.abc import Collection
+import asyncio
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from functools import partial
+from itertools import count
 from typing import Any, Final
 
+from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
 from quorumlog.client.groups.joining import can_join_again
 from quorumlog.client.groups.member import Callbacks, Member, Rebalance
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import AssignmentLost, QuorumlogError, WrongContext
-from quorumlog.handlers.runner import READ_RECORDS
+from quorumlog.handlers.read_ahead import READ_RECORDS
 from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner
 
 _LOST_GRACE_S: Final = 1.0
@@ -17,7 +22,9 @@ needs a moment to raise its error."""
 
 
 class GroupSource(TopicSource):
-    """The records of a member. It carries out the rebalances while the runner waits for them."""
+    """The records of a member. It carries out the rebalances while other partitions are read."""
+
+    stores_ranges = True
 
     def __init__(
         self,
@@ -27,12 +34,15 @@ class GroupSource(TopicSource):
         grace_s: float,
     ) -> None:
         super().__init__(member.cursor, member._services.readers, dead_letter_topic)
-        self.group = member.group
+        self.group = self.name = member.group
         self.now_s = member.now_s
         self.commit_interval_s = member.options.auto_commit_s or self.commit_interval_s
         self._member = member
         self._callbacks = callbacks
         self._grace_s = grace_s
+        self._rebalancing: asyncio.Task[None] | None = None
+        self._delivered: dict[Hashable, dict[int, asyncio.Future[bool]]] = {}
+        self._numbers = count(-(2**62))
 
     @property
     def is_lost(self) -> bool:
@@ -50,18 +60,56 @@ class GroupSource(TopicSource):
     async def wait(self) -> bool:
         member = self._member
         while isinstance(ready := await member.step(None, READ_RECORDS), Rebalance):
-            if ready.kind == "revoked":
-                await self.runner.release(ready.partitions, self._grace_s)
-            elif ready.kind == "lost":
+            if ready.kind == "lost":
                 await self.runner.release(ready.partitions, min(self._grace_s, _LOST_GRACE_S))
-            if ready.kind == "revoked" and self.is_lost:
-                continue
-            if getattr(self._callbacks, ready.kind) is not None:
-                await self._call_back(partial(self._callbacks.call, ready))
-            if ready.kind == "revoked" and not member.commits_automatically:
-                await self.commit(is_last=False)
-            await member.finish(ready)
+            if self._rebalancing is None or self._rebalancing.done():
+                member.read_during(ready)
+                self._rebalancing = self.runner.beside_reading(self._rebalance(ready))
+            else:
+                await asyncio.wait([self._rebalancing])
         return bool(ready)
+
+    async def _rebalance(self, rebalance: Rebalance) -> None:
+        is_revoked = rebalance.kind == "revoked"
+        if is_revoked:
+            await self.runner.release(rebalance.partitions, self._grace_s)
+            if self.is_lost:
+                return self._member.read_during(None)
+        if getattr(self._callbacks, rebalance.kind) is not None:
+            await self._call_back(partial(self._callbacks.call, rebalance))
+        if is_revoked and not self._member.commits_automatically:
+            await self.commit(is_last=False)
+        await self._member.finish(rebalance)
+
+    def wake(self) -> None:
+        self._member.wake()
+
+    def set_stalled(self, partition: Any, is_stalled: bool) -> None:
+        self._member.set_stalled(partition, is_stalled)
+
+    def _unfinished_among(self, place: Any, records: list[Any]) -> list[Any]:
+        return self._member.unfinished_among(place, records)
+
+    def deliver(self, stored: ConsumedRecord, version: int) -> "asyncio.Future[bool]":
+        """Handle a redriven record in the lane of its key. The result is True as soon as it is
+        finished, and False if its partition is given up first."""
+        place = stored.topic, stored.partition
+        result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        if self._member.work is not self or not self._member.keeps(TopicPartition(*place)):
+            result.set_result(False)
+            return result
+        number = next(self._numbers)
+        chunk = RecordChunk.of_record(number, stored, version, self._member.options.reader.codec)
+        record = chunk.decode(number)
+        self.has_undecodable |= self.decoding_error(record) is not None
+        self._delivered.setdefault(place, {})[number] = result
+        self.runner.add(iter([(place, chunk, [record])]))
+        return result
+
+    def finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
+        self.window.finish(partition, offsets)
+        if results := self._delivered.get(partition):
+            _resolve([results.pop(each) for each in offsets if each in results], True)
 
     async def commit(self, *, is_last: bool) -> None:
         try:
@@ -77,7 +125,14 @@ class GroupSource(TopicSource):
         for place in partitions:
             self._member.return_to_unfinished(place)
             self.window.forget(place)
+            _resolve(self._delivered.pop(place, {}).values(), False)
 
     def close(self) -> None:
         super().close()
         self._member.end_work()
+
+
+def _resolve(results: Iterable["asyncio.Future[bool]"], is_finished: bool) -> None:
+    for result in results:
+        if not result.done():
+            result.set_result(is_finished)

@@ -20,6 +20,7 @@ from quorumlog.client.producing.callbacks import DueCallbacks
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.outages import Outages
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
@@ -70,6 +71,7 @@ class SenderServices:
     metrics: Recorder | None
     worded: Callable[[QuorumlogError], QuorumlogError]
     outputs: OutputBarrier
+    outages: Outages
 
 
 class SenderOwner(Protocol):
@@ -207,6 +209,7 @@ class PartitionSender:
             self._owner._sealed(self._partition)
         elif not queue.in_flight and not queue.waiting:
             self._progress_s = now_s
+            self._services.outages.begin(self)
         self._batch_number += 1
         queue.open = ProducerBatch(
             now_s + self._delivery_timeout_s, self._owner._batch_bytes, self._batch_number
@@ -387,6 +390,7 @@ class PartitionSender:
 
     def _acknowledge(self, base_offset: int | None, timestamp_ms: int) -> None:
         batch = self.queue.in_flight.popleft()
+        self._note_outcome()
         if self._wait is not None:
             self._wait.heard()
         if self.queue.empty:
@@ -407,6 +411,11 @@ class PartitionSender:
             self._owner._callbacks.add(calls, self._loop)
         if self._barriers:
             self._end_barriers()
+
+    def _note_outcome(self) -> None:
+        self._services.outages.end(self)
+        if not self.queue.empty:
+            self._services.outages.begin(self)
 
     def _end_barriers(self) -> None:
         first = self.queue.first
@@ -453,6 +462,7 @@ class PartitionSender:
             self._connect(self._backoff.next_s(), avoid=address if unreachable else None)
 
     def _fail_batches(self, lost: list[tuple[ProducerBatch, QuorumlogError]]) -> None:
+        self._note_outcome()
         for batch, error in lost:
             self._owner._released(batch.size_bytes)
             if (metrics := self._services.metrics) is not None:

@@ -155,18 +155,22 @@ class LeaderCalls:
             doubt,
             lane,
         )
-        if not is_in_loop():
-            response = await self._attempt_directly(call)
-            if response is not None:
-                return response
-            await enter_loop()
-        self._nodes.affinity.check_loop(asyncio.get_running_loop())
-        with self._nodes.clock as clock:
-            start_s = clock.time() - call.spent_s
-            kind = topic, partition, method, lane
-            windows, wait_s = self._nodes.call_windows, timeout_s - held_s
-            async with Slot(windows, kind, wait_s, held_s > 0, request.ByteSize) as slot:
-                return await self._call(clock, call, start_s, slot)
+        self._nodes.outages.begin(call, held_s)
+        try:
+            if not is_in_loop():
+                response = await self._attempt_directly(call)
+                if response is not None:
+                    return response
+                await enter_loop()
+            self._nodes.affinity.check_loop(asyncio.get_running_loop())
+            with self._nodes.clock as clock:
+                start_s = clock.time() - call.spent_s
+                kind = topic, partition, method, lane
+                windows, wait_s = self._nodes.call_windows, timeout_s - held_s
+                async with Slot(windows, kind, wait_s, held_s > 0, request.ByteSize) as slot:
+                    return await self._call(clock, call, start_s, slot)
+        finally:
+            self._nodes.outages.end(call)
 
     async def write(
         self,
@@ -382,7 +386,7 @@ class LeaderCalls:
         await enter_loop()
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         backoff = Backoff(*BACKOFF_S, self._rng)
-        with self._nodes.clock as clock:
+        with self._nodes.clock as clock, self._nodes.outages.waiting():
             start_s = clock.time()
             while True:
                 try:

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.loop_clock import LoopClock
+from quorumlog.client.routing.outages import Outages
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
 from quorumlog.client.transport import (
     AddressedConnector,
@@ -105,6 +106,7 @@ class Nodes:
         self.affinity = Affinity("this client")
         """That of the client, and of its producers and consumers."""
         self.clock = LoopClock()
+        self.outages = Outages()
         self.call_windows = CallWindows(FOR_PARTITION, self.clock.time)
         self.node_windows = CallWindows(FOR_NODE, self.clock.time)
         self.watch: LeaderWatch | None = None
@@ -294,7 +296,7 @@ class Nodes:
         """
         await enter_loop()
         self.affinity.check_loop(asyncio.get_running_loop())
-        with self.clock as clock:
+        with self.clock as clock, self.outages.waiting(held_s):
             start_s = clock.time()
             async with Slot(self.call_windows, method, timeout_s) as slot:
                 return await self._call(

@@ -24,6 +24,7 @@ from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
     Closed,
     NotLeader,
+    OutcomeUnknown,
     PartitionOutOfRange,
     QuorumlogError,
     TopicRecreated,
@@ -230,6 +231,8 @@ class Routes:
 
         If ``error`` names the leader, that is cached instead.
         """
+        if isinstance(error, Unavailable | OutcomeUnknown):
+            self._nodes.outages.note_failure()
         if type(error) is Unavailable:
             self._unreached[address] = client_time_s() + UNREACHED_S
         entry = self._entry(topic, partition)

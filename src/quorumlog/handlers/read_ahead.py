@@ -1,0 +1,91 @@
+"""Decides which partitions are read on, so that memory is bounded and none holds up another."""
+
+from collections.abc import Hashable
+from typing import Final
+
+from quorumlog.handlers.backlog import Backlog
+from quorumlog.handlers.options import RecordOptions
+from quorumlog.handlers.source import Source
+
+WINDOW_RECORDS: Final = 10_000
+"""A partition is read this far beyond its first unfinished record, plus two calls per handler."""
+SHARED_RECORDS: Final = 30_000
+SHARED_BYTES: Final = 64 * 1024 * 1024
+"""Beyond these sums, only partitions with less than the average are read."""
+MAX_RECORDS: Final = 100_000
+MAX_BYTES: Final = 2 * SHARED_BYTES
+READ_RECORDS: Final = 2000
+"""The partitions with unfinished records divide this among their reads."""
+_MAX_READ_PARTS: Final = 40
+
+
+class ReadAhead:
+    """Keeps ``held_back`` of a source up to date.
+
+    A partition that is held back and makes no progress is *stalled*. Its reader may then lose its
+    pages to the others. Doing that to all that are held back would fetch each page many times.
+    """
+
+    def __init__(self, source: Source, backlog: Backlog, options: RecordOptions) -> None:
+        self._source = source
+        self._window = source.window
+        self._backlog = backlog
+        self._wanted = max(options.batch_size or 1, options.concurrency)
+        self._in_calls = 2 * (options.batch_size or 1) * options.concurrency
+        self._stalled: set[Hashable] = set()
+        self._blocked_counts: dict[Hashable, int] = {}
+
+    @property
+    def has_room(self) -> bool:
+        window = self._window
+        has_few = window.unfinished_count < MAX_RECORDS + self._in_calls
+        return has_few and window.size_bytes < MAX_BYTES
+
+    def read_size(self) -> int:
+        return READ_RECORDS // min(len(self._window.partitions) or 1, _MAX_READ_PARTS)
+
+    def note_read(self, partition: Hashable) -> None:
+        if self._has_enough(partition):
+            self._source.held_back.add(partition)
+
+    def review(self, partition: Hashable) -> None:
+        """Call this when records of ``partition`` were taken, finished or dropped."""
+        source = self._source
+        if partition in source.held_back and not self._has_enough(partition):
+            source.held_back.remove(partition)
+            self._blocked_counts.pop(partition, None)
+            if partition in self._stalled:
+                self._stalled.remove(partition)
+                source.set_stalled(partition, False)
+            source.wake()
+
+    def find_stalled(self) -> None:
+        """Call this at intervals."""
+        earlier_counts, self._blocked_counts = self._blocked_counts, {}
+        for partition, own in self._window.partitions.items():
+            self.review(partition)
+            is_blocked = (
+                partition in self._source.held_back and partition not in self._backlog.turns
+            )
+            if not is_blocked or partition in self._stalled:
+                continue
+            self._blocked_counts[partition] = len(own.unfinished)
+            if earlier_counts.get(partition) == len(own.unfinished):
+                self._stalled.add(partition)
+                self._source.set_stalled(partition, True)
+                for chunk in own.chunks:
+                    chunk.keep_only(own.unfinished)
+
+    def _has_enough(self, partition: Hashable) -> bool:
+        window = self._window
+        if (own := window.partitions.get(partition)) is None:
+            return False
+        count = len(window.partitions)
+        return (
+            self._backlog.fresh_count(partition) >= self._wanted
+            or own.record_count >= WINDOW_RECORDS + self._in_calls
+            or own.size_bytes * count >= window.size_bytes >= SHARED_BYTES
+            or len(own.unfinished) * count
+            >= window.unfinished_count
+            >= SHARED_RECORDS + self._in_calls
+        )
