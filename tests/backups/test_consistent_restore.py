@@ -180,6 +180,31 @@ async def test_a_cluster_that_was_cut_processes_each_new_record_once(
 
 
 @pytest.mark.long
+async def test_a_group_goes_back_before_the_dead_letters_that_are_lost(tmp_path: Path) -> None:
+    async def fail(record: object) -> None:
+        raise ValueError
+
+    async def fail_all(client: AsyncClient) -> None:
+        async with client.consumer("inputs", group="g", follow=False) as consumer:
+            await consumer.work(fail, dead_letter_topic="bad")
+            # Without the reference, this would keep the restore from going back by time.
+            await client.table("quorumlog-group.g").transaction().append("out", b"").commit()
+
+    async with running(tmp_path / "node") as client:
+        for topic in ("inputs", "out"):
+            await client.create_topic(topic, partitions=1)
+        for name in ("early", "late"):
+            await append(client, "inputs", name.encode())
+            await fail_all(client)
+            await asyncio.to_thread(back_up_node, tmp_path / "node", tmp_path / name)
+    restore_node(mixed(tmp_path, tmp_path / "mixed", ["bad"]), tmp_path / "new")
+    async with running(tmp_path / "new") as client:
+        await fail_all(client)
+        assert await values_of(client, "bad") == [b"early", b"late"]
+        assert (await client.group("g").describe()).dead_letters == {"inputs": 2}
+
+
+@pytest.mark.long
 async def test_parts_that_a_target_lacks_are_delivered_again(backups: Path, tmp_path: Path) -> None:
     targets = ["copies", DEAD, "once", "audit"]
     restored = restore_node(mixed(backups, tmp_path, targets), tmp_path / "new")

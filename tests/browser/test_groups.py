@@ -75,6 +75,24 @@ def test_a_group_with_members_is_not_reset(console, client, name):
     assert position(client, name) == 3
 
 
+def test_a_consumer_group_shows_and_redrives_its_dead_letters(console, client):
+    client.create_topic("scans")
+    for offset, value in enumerate(["early", "late"]):
+        client.append_at("scans", 0, offset, [value.encode()])
+        with client.consumer("scans", group="tracker", follow=False) as consumer:
+            consumer.work(lambda record: 1 / 0, dead_letter_topic=f"bad-scans-{offset}")
+    console.open("groups/tracker/dead-letters")
+    expect(console.rows("Dead letters")).to_contain_text(["early", "late"])
+    console.rows("Dead letters").last.get_by_role("link").click()
+    expect(console.dialog).to_contain_text("late")
+    console.page.keyboard.press("Escape")
+    console.button("Redrive…").click()
+    console.button("Redrive").click()
+    expect(console.text("The group delivers 2 records again")).to_be_visible()
+    console.open("groups/tracker")
+    expect(console.figure("Redriven, unfinished")).to_have_text("2")
+
+
 def test_a_redrive_delivers_the_confirmed_number_of_dead_letters(console, client, name):
     console.open(f"groups/{name}/dead-letters")
     console.button("Redrive…").click()

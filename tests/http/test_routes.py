@@ -739,6 +739,25 @@ async def test_locks_are_listed_and_revoked(api, client, name):
 
 
 @pytest.mark.long
+async def test_the_pages_of_a_group_pass_through_its_dead_letter_topics(api, client, topic):
+    async def fail(record):
+        raise ValueError
+
+    for end, values in [(0, [b"a", b"b"]), (2, [b"c", b"d"])]:
+        await client.append_at(topic, 0, end, values)
+        async with client.consumer(topic, group=topic, follow=False) as consumer:
+            await consumer.work(fail, dead_letter_topic=f"{topic}-{end}")
+    url, place = f"/groups/{topic}", ""
+    for expected in (["a"], ["b", "c"], ["d"]):
+        page = await api(f"GET {url}/dead-letters?topic={topic}&limit={len(expected)}{place}")
+        assert [each["value"] for each in page["dead_letters"]] == expected
+        place = f"&from={page['next']}&source={page.get('next_source')}"
+    assert page["next"] is None
+    assert (await api(f"POST {url}/redrive", {"topic": topic, "count": 3}))["redriven"] == 3
+    assert (await api(f"GET {url}"))["dead_letters"] == {topic: 1}
+
+
+@pytest.mark.long
 async def test_a_queue_is_described_redriven_reset_and_deleted(api, client, topic):
     url, reset = f"/groups/{topic}", {"topic": topic, "to": 1}
     await client.append_at(topic, 0, 0, [b"a", b"b", b"c"])

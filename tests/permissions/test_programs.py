@@ -45,6 +45,30 @@ async def test_a_producer_a_consumer_and_a_worker_need_only_their_shortcuts(secu
         assert await mail.list_groups() == {"mail": "queue"}
 
 
+@pytest.mark.long
+async def test_a_member_that_may_only_write_its_dead_letters_works_on(secured, operator):
+    await fill(operator, "scans", 1)
+    await fill(operator, "bad-scans", 1, 1)
+    rules = [*Rule.consumer("app", "scans", "tracker"), Rule("app", "write", "topic:bad-scans")]
+    got = []
+
+    async def handle(record):
+        got.append(record.offset)
+        raise ValueError
+
+    async with client_of(secured, *rules) as client:
+        for redriven in range(2):
+            await send(operator, "scans", [b""])
+            async with client.consumer("scans", group="tracker", follow=False) as consumer:
+                await consumer.work(handle, dead_letter_topic="bad-scans")
+            info = await client.group("tracker").describe()
+            assert (info.dead_letters, info.lag) == ({"scans": 1}, redriven)
+            with pytest.raises(PermissionDenied, match="may not read topic:bad-scans"):
+                await client.group("tracker").redrive("scans")
+            assert await operator.group("tracker").redrive("scans") == 1
+    assert got == [0, 1]
+
+
 async def test_a_lock_needs_its_table(secured, operator):
     rules = [Rule("cron", each, "table:quorumlog-locks") for each in ("read", "write", "create")]
     async with client_of(secured, *rules) as cron, cron.lock("nightly"):

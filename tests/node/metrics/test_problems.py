@@ -168,6 +168,20 @@ async def test_dead_letters_and_a_blocked_queue(client, monkeypatch):
     await expect(client)
 
 
+@pytest.mark.long
+async def test_dead_letters_of_a_consumer_group(client):
+    async def fail(record):
+        raise ValueError
+
+    await send(client, 3)
+    async with client.consumer("t", group="g", follow=False) as consumer:
+        await consumer.work(fail, dead_letter_topic="bad")
+    (problem,) = await expect(client, "DeadLetters")
+    assert (problem.message, problem.group) == ("group g has 3 dead letters of t", "g")
+    await client.delete_before("bad", 0, 3)
+    await expect(client)
+
+
 async def test_a_group_and_a_checkpoint_that_lag(node, client, clock):
     await send(client, 3)
     await client.create_topic("quorumlog-group.g", config={"table": True})

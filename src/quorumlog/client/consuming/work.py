@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
+from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import InvalidArgument, QuorumlogError, UndecodableValue, WrongContext
 from quorumlog.handlers.failures import postponement, reason_of, span_of
@@ -110,6 +111,12 @@ class TopicSource(Source):
     async def dead_letter(
         self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
     ) -> None:
+        await self._append_letter(chunk, offset, error, attempts)
+
+    async def _append_letter(
+        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
+    ) -> tuple[str, RecordMetadata]:
+        """Returns the topic of the record, and where its dead letter is."""
         stored = chunk.stored(offset)
         added = {
             headers.ORIGIN_TOPIC: stored.topic,
@@ -118,9 +125,12 @@ class TopicSource(Source):
             headers.ORIGIN_TIMESTAMP_MS: stored.timestamp_ms,
             headers.ATTEMPTS: attempts,
             headers.REASON: reason_of(error, stored.headers)[:MAX_REASON_BYTES],
+            headers.GROUP: self.group or "",
         }
+        if (version := chunk.version(offset)) >= 0:
+            added[headers.ORIGIN_VERSION] = version
         encoded = {name: str(value).encode(errors="replace") for name, value in added.items()}
-        await cast("Producer[bytes]", self._producer).send(
+        return stored.topic, await cast("Producer[bytes]", self._producer).send(
             stored.value,
             key=stored.key,
             headers={**stored.headers, **encoded},

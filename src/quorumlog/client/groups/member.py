@@ -33,7 +33,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
@@ -92,6 +92,7 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
+    from quorumlog.client.groups.letters.progress import Progress
     from quorumlog.handlers.source import Source as WorkSource
 
 _log = get_logger(__name__)
@@ -168,6 +169,7 @@ class _Owned:
         finished: the records above the position that are known to be finished. Each commit stores
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
+        redrive: the redriven records that ``work`` is delivering. Each commit stores what is left.
     """
 
     place: TopicPartition
@@ -183,6 +185,7 @@ class _Owned:
     finished: FinishedRanges = NO_RANGES
     committed_finished: FinishedRanges = NO_RANGES
     newest_ms: int = 0
+    redrive: "Progress | None" = None
 
     @property
     def is_uncommitted(self) -> bool:
@@ -203,6 +206,7 @@ class Member(Generic[V]):
         has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
         work: while ``work`` runs. Its records count as returned before they are finished, so its
             window limits every commit.
+        on_redrive, count_dead_letters: ``work`` sets them. The latter precedes each commit.
         commits_automatically: with ``auto_commit_s``, until the first :meth:`commit_offsets`.
     """
 
@@ -217,6 +221,8 @@ class Member(Generic[V]):
         self.cursor: RecordCursor[V] = RecordCursor()
         self.has_open_transaction = self.is_at_end = False
         self.work: WorkSource | None = None
+        self.on_redrive: Callable[[], None] | None = None
+        self.count_dead_letters: Callable[[], Awaitable[None]] | None = None
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self._services = services
@@ -379,6 +385,8 @@ class Member(Generic[V]):
         recalled: list[TopicPartition] = []
         for change in changes:
             parsed = keys.parse_seat_key(change.key)
+            if parsed is None and not change.is_deleted and self.on_redrive is not None:
+                self.on_redrive()  # which writes the only other key of a seat
             if parsed is None or change.is_deleted:
                 continue
             _, what, source = parsed
@@ -927,7 +935,9 @@ class Member(Generic[V]):
 
     def end_work(self) -> None:
         """All records before the positions are finished, and their outputs are stored."""
-        self.work = self._read_during = None
+        self.work = self._read_during = self.on_redrive = self.count_dead_letters = None
+        for owned in self._owned.values():
+            owned.redrive = None
         self.mark_processed()
         self.known_generation = self.generation
         self._outputs.skip_all()
@@ -999,7 +1009,13 @@ class Member(Generic[V]):
         positions = {each: self._committable(each, offset) for each, offset in positions.items()}
         for owned, position in positions.items():
             owned.requested = position
-        storing = self._tasks.start(self._try(lease, positions, released, outputs), self.group)
+        # Now, because a later transaction may finish a record while this commit waits its turn.
+        redrives = {
+            each: (each.redrive, each.redrive.value()) for each in positions if each.redrive
+        }
+        storing = self._tasks.start(
+            self._try(lease, positions, redrives, released, outputs), self.group
+        )
         self._storing = storing
         await asyncio.wait([storing])
         if storing.cancelled():
@@ -1013,6 +1029,7 @@ class Member(Generic[V]):
         self,
         lease: AsyncLease,
         positions: Mapping[_Owned, int],
+        redrives: "Mapping[_Owned, tuple[Progress, bytes | None]]",
         released: Sequence[_Owned],
         outputs: AsyncTransaction[bytes] | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
@@ -1032,11 +1049,20 @@ class Member(Generic[V]):
                 if position != owned.committed
             }
             finished = _ranges_to_store(positions)
+            redriven = {
+                owned: (progress, value)
+                for owned, (progress, value) in redrives.items()
+                if value != progress.stored
+            }
             leaving = dict.fromkeys(released)
-            touched = [each for each in {**moved, **finished, **leaving} if not each.is_deleted]
+            touched = [
+                each for each in {**moved, **finished, **redriven, **leaving} if not each.is_deleted
+            ]
             try:
                 if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
+                if self.count_dead_letters is not None:
+                    await self.count_dead_letters()
                 # Outputs must be atomic with all positions, so they need a single transaction.
                 for chunk in [touched] if outputs else _chunks(touched):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
@@ -1044,6 +1070,9 @@ class Member(Generic[V]):
                         transaction.if_revision(owned.key, owned.epoch)
                         if owned in moved or owned in finished:
                             _put_position(transaction, owned, positions[owned], finished.get(owned))
+                        if owned in redriven:
+                            progress, value = redriven[owned]
+                            progress.write(transaction, value)
                         if owned in leaving:
                             gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
                             transaction.delete(owned.key).delete(gives)
@@ -1056,6 +1085,8 @@ class Member(Generic[V]):
                 owned.committed = position
             for owned, ranges in finished.items():
                 owned.committed_finished = ranges
+            for progress, value in redriven.values():
+                progress.stored = value
             return {owned.place: position for owned, position in moved.items()}
 
     async def _wait_for_outputs(self) -> None:

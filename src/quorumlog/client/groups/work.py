@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import Collection, Hashable, Iterable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
 from quorumlog.client.groups.joining import can_join_again
+from quorumlog.client.groups.letters.counting import LetterCounter
+from quorumlog.client.groups.letters.delivering import Redeliveries
 from quorumlog.client.groups.member import Callbacks, Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
@@ -19,6 +21,7 @@ from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner
 _LOST_GRACE_S: Final = 1.0
 """Handlers of lost partitions can finish nothing. But one whose transaction has caused the loss
 needs a moment to raise its error."""
+_END_CHECK_S: Final = 0.05
 
 
 class GroupSource(TopicSource):
@@ -43,6 +46,9 @@ class GroupSource(TopicSource):
         self._rebalancing: asyncio.Task[None] | None = None
         self._delivered: dict[Hashable, dict[int, asyncio.Future[bool]]] = {}
         self._numbers = count(-(2**62))
+        self._redeliveries = Redeliveries(member, self.deliver, partial(self.commit, is_last=False))
+        self._counter: LetterCounter | None = None
+        self._counting: asyncio.Task[None] | None = None
 
     @property
     def is_lost(self) -> bool:
@@ -57,11 +63,33 @@ class GroupSource(TopicSource):
     def _reads(self, topic: str) -> bool:
         return self._member.reads(topic)
 
+    async def open(self) -> None:
+        member = self._member
+        await super().open()
+        await member.open()
+        if (topic := self._dead_letter_topic) is not None:
+            self._counter = LetterCounter(member._services, member.table, member.group, topic)
+            member.count_dead_letters = self._counter.flush
+            self._counting = self.runner.beside_reading(self._counter.count_earlier(member.reads))
+        member.on_redrive = self._redeliveries.wake
+        self.runner.beside_reading(self._redeliveries.run(self.runner))
+
     async def wait(self) -> bool:
+        while not await self._wait_for_records():
+            is_counted = self._counting is None or self._counting.done()
+            if self.cursor.is_stopped or (is_counted and await self._redeliveries.is_done()):
+                return False
+            await asyncio.sleep(_END_CHECK_S)
+        async with self._redeliveries.checking:
+            return True
+
+    async def _wait_for_records(self) -> bool:
         member = self._member
         while isinstance(ready := await member.step(None, READ_RECORDS), Rebalance):
             if ready.kind == "lost":
                 await self.runner.release(ready.partitions, min(self._grace_s, _LOST_GRACE_S))
+                if self._counter is not None:
+                    self._counter.forget()
             if self._rebalancing is None or self._rebalancing.done():
                 member.read_during(ready)
                 self._rebalancing = self.runner.beside_reading(self._rebalance(ready))
@@ -80,6 +108,8 @@ class GroupSource(TopicSource):
         if is_revoked and not self._member.commits_automatically:
             await self.commit(is_last=False)
         await self._member.finish(rebalance)
+        if rebalance.kind == "assigned":
+            self._redeliveries.wake()
 
     def wake(self) -> None:
         self._member.wake()
@@ -110,6 +140,13 @@ class GroupSource(TopicSource):
         self.window.finish(partition, offsets)
         if results := self._delivered.get(partition):
             _resolve([results.pop(each) for each in offsets if each in results], True)
+
+    async def dead_letter(
+        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
+    ) -> None:
+        counter = cast("LetterCounter", self._counter)
+        await counter.prepare()
+        await counter.note(*await self._append_letter(chunk, offset, error, attempts))
 
     async def commit(self, *, is_last: bool) -> None:
         try:

@@ -12,7 +12,7 @@ from quorumlog.client.groups.letters.reading import is_of_group, records_in
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import ComparisonFailed, PermissionDenied
+from quorumlog.errors import ComparisonFailed, InvariantViolation, PermissionDenied, QuorumlogError
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source
@@ -24,6 +24,9 @@ from quorumlog.protocol.group_letters import (
     tally_key,
 )
 from quorumlog.protocol.topic_id import first_group_of
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
 
 _MAX_UNCOUNTED: Final = 10_000
 """The offsets that a member keeps in memory before it adds them to the tallies."""
@@ -108,11 +111,16 @@ class LetterCounter:
     async def count_earlier(self, reads: Callable[[str], bool]) -> None:
         """Count the dead letters that their writers have not: members of releases before 0.7, and
         of a deleted group with this name. ``reads`` selects the origin topics."""
-        layout = await self._register()
-        # Another member does it, or this one may only write to the topic.
-        with suppress(ComparisonFailed, PermissionDenied):
+        try:
+            layout = await self._register()
             while any(self._ends) and await self._search(layout, reads):
                 pass
+        except (ComparisonFailed, PermissionDenied):
+            pass  # another member does it, or this one may only write to the topic
+        except InvariantViolation:
+            raise
+        except QuorumlogError as error:  # the next member that starts continues
+            _log.warning("dead_letters_not_read", group=self._group, error=str(error))
 
     async def _search(self, layout: TopicLayout, reads: Callable[[str], bool]) -> bool:
         """Search some records that no member has searched. Returns False if there are none."""

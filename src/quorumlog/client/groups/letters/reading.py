@@ -1,5 +1,6 @@
 """Finds and reads the dead letters of a group in topics that others may share."""
 
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -19,8 +20,6 @@ from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.runtime.pacer import Pacer
 
 FETCH_BYTES: Final = 256 * 1024
-_MAX_GAP: Final = 500
-"""Passing more records than this costs more than another fetch."""
 MAX_COPY_DISTANCE: Final = 100_000
 """A second dead letter of a record is recognized within this number of dead letters."""
 
@@ -70,47 +69,32 @@ async def find_ranges(
 
 
 async def records_in(
-    services: GroupServices, dead: Source, topic_id: TopicId, offsets: range
+    services: GroupServices, dead: Source, topic_id: TopicId, offsets: Sequence[int]
 ) -> AsyncGenerator[ConsumedRecord, None]:
-    """The records at ``offsets``, without those that are deleted meanwhile."""
-    offset = offsets.start
+    """The records at the ascending ``offsets``, without those that are deleted meanwhile."""
+    wanted = offsets if isinstance(offsets, range) else set(offsets)
     pacer = Pacer()  # the JSON API does this in the event loop of a node
-    while offset < offsets.stop:
+    index = 0
+    while index < len(offsets):
         try:
             batches = await services.fetches.fetch(
-                dead.topic, dead.partition, offset, FETCH_BYTES, 0, text_of(topic_id)
+                dead.topic, dead.partition, offsets[index], FETCH_BYTES, 0, text_of(topic_id)
             )
         except OffsetOutOfRange as error:
-            if error.start <= offset:
+            if error.start <= offsets[index]:
                 return
-            offset = error.start
+            index = bisect_left(offsets, error.start)
             continue
         if not batches:
             return
         for batch in batches:
+            if index == len(offsets) or batch.next_offset <= offsets[index]:
+                continue
             for record in batch:
-                if record.offset >= offsets.stop:
-                    return
-                await pacer.pace()
-                yield record
-            offset = batch.next_offset
-
-
-async def records_at(
-    services: GroupServices, dead: Source, topic_id: TopicId, offsets: Sequence[int]
-) -> AsyncGenerator[ConsumedRecord, None]:
-    """As :func:`records_in`, for ascending ``offsets`` that may be far apart."""
-    wanted = set(offsets)
-    first = 0
-    for index, offset in enumerate(offsets, 1):
-        if index < len(offsets) and offsets[index] - offset <= _MAX_GAP:
-            continue
-        near = range(offsets[first], offset + 1)
-        first = index
-        async with aclosing(records_in(services, dead, topic_id, near)) as records:
-            async for record in records:
                 if record.offset in wanted:
+                    await pacer.pace()
                     yield record
+            index = bisect_left(offsets, batch.next_offset)
 
 
 async def letters_in(

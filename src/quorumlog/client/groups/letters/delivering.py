@@ -1,0 +1,236 @@
+"""Passes redriven dead letters to the ``work`` of the member that owns their origin partition.
+
+One task looks for keys ``redriven/`` when the member gets partitions or is told of a redrive. A
+task for each such partition then delivers one key after the other. The commits of the member remove
+the finished offsets from the key.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Final
+
+from quorumlog.client.groups.jobs import original
+from quorumlog.client.groups.joining import can_join_again, sources_of
+from quorumlog.client.groups.letters.progress import Progress
+from quorumlog.client.groups.letters.reading import FETCH_BYTES, is_of_group, records_in
+from quorumlog.client.groups.member import Member, _Owned
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.stored import StoredGroup
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.errors import InvariantViolation, QuorumlogError
+from quorumlog.handlers.source import Runner
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_event
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_letters import origin_in
+from quorumlog.protocol.job_headers import ORIGIN_VERSION
+from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
+
+_MAX_PARTITIONS: Final = 64
+"""Those that deliver at a time. Each has about twice ``FETCH_BYTES`` in memory."""
+_RETRY_S: Final = 1.0
+
+Deliver = Callable[[ConsumedRecord, int], "asyncio.Future[bool]"]
+
+
+class Redeliveries:
+    """The redriven records of one call of ``work``.
+
+    Attributes:
+        checking: while this is locked, the runner must take no records from the member.
+    """
+
+    def __init__(
+        self, member: Member[Any], deliver: Deliver, commit: Callable[[], Awaitable[None]]
+    ) -> None:
+        self.checking = asyncio.Lock()
+        self._member = member
+        self._services = member._services
+        self._deliver = deliver
+        self._commit = commit
+        self._woken = asyncio.Event()
+        self._woken.set()
+        self._is_searching = False
+        self._found: list[Source] = []
+        self._running: dict[_Owned, bool] = {}
+        """The partitions that have a task, and whether it has to look for keys again."""
+        self._turns = asyncio.Semaphore(_MAX_PARTITIONS)
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    async def run(self, runner: Runner) -> None:
+        while await self._woken.wait():
+            self._woken.clear()
+            self._is_searching = True
+            await self._keep_trying(self._search)
+            self._is_searching = False
+            for origin in self._found:
+                if (owned := self._owned(origin)) is not None:
+                    if owned not in self._running:
+                        runner.beside_reading(self._serve(owned))
+                    self._running[owned] = True
+
+    async def is_done(self) -> bool:
+        """Whether nothing is left for this member, also in partitions that it may still get."""
+        if self._is_busy():
+            return False
+        member = self._member
+        numbers = {first_group_of(layout.id) for layout in member._layouts.values()}
+        others = [at for at in self._found if at.number in numbers and self._owned(at) is None]
+        if not others:
+            return True
+        try:
+            stored = await StoredGroup.read(member.table)
+        except QuorumlogError as error:
+            if not can_join_again(error):
+                raise
+            return False
+        if member._lease is None or self._is_busy():
+            return False
+        # Another owner may be iterating, and so never deliver them.
+        unserved = (None, member._lease.id)
+        return not any(
+            stored.redriven_counts[at] and stored.member_of(at) in unserved for at in others
+        )
+
+    def _is_busy(self) -> bool:
+        return self._woken.is_set() or self._is_searching or bool(self._running)
+
+    def _owned(self, origin: Source) -> _Owned | None:
+        """None also while a rebalance is about the partition."""
+        place = TopicPartition(origin.topic, origin.partition)
+        owned = self._member._owned.get(place)
+        is_kept = owned is not None and owned.source == origin and self._member.keeps(place)
+        return owned if is_kept else None
+
+    async def _search(self) -> None:
+        """Find the partitions with redriven records, by reading one key of each."""
+        found, after = [], ""
+        while page := await self._member.table.list(keys.REDRIVEN, after=after, limit=1):
+            after = page[0].key
+            if origin := origin_in(after):
+                found.append(origin)
+                after = max(after, f"{keys.REDRIVEN}{origin}/~")
+        self._found = found
+
+    async def _serve(self, owned: _Owned) -> None:
+        while self._running[owned] and self._owned(owned.source) is owned:
+            self._running[owned] = False
+            async with self._turns:
+                await self._keep_trying(partial(self._finish_key, owned))
+        del self._running[owned]
+
+    async def _finish_key(self, owned: _Owned) -> None:
+        """Deliver and commit the partition's first key. After an error, this continues with it."""
+        if self._owned(owned.source) is not owned:
+            return
+        if owned.redrive is None:
+            page = await self._member.table.list(f"{keys.REDRIVEN}{owned.source}/", limit=1)
+            if not page:
+                return
+            owned.redrive = Progress(page[0].key, page[0].value)
+        progress = owned.redrive
+        if progress.undelivered:
+            await self._deliver_rest(owned, progress)
+        await progress.wait()
+        if self._owned(owned.source) is not owned:
+            return
+        await self._commit()
+        if progress.stored == progress.value():
+            owned.redrive = None
+        else:
+            await asyncio.sleep(_RETRY_S)
+        self._running[owned] = True
+
+    async def _deliver_rest(self, owned: _Owned, progress: Progress) -> None:
+        services, dead = self._services, progress.redrive.dead
+        layout = await services.find(dead.topic)
+        if layout is not None and dead in sources_of(dead.topic, layout):
+            has_events = can_delete_events(await services.topic_config(owned.place.topic))
+            size_bytes = 0
+            letters = records_in(services, dead, layout.id, sorted(progress.undelivered))
+            async with aclosing(letters):
+                async for letter in letters:
+                    if size_bytes >= FETCH_BYTES:
+                        await progress.wait()
+                        size_bytes = 0
+                    size_bytes += _size_of(letter)
+                    await self._deliver_one(owned, progress, letter, has_events=has_events)
+                    if self._owned(owned.source) is not owned:
+                        return
+        if missing := len(progress.undelivered):
+            _log.warning(
+                "dead_letters_deleted", group=self._member.group, topic=dead.topic, records=missing
+            )
+            progress.undelivered.clear()
+
+    async def _deliver_one(
+        self, owned: _Owned, progress: Progress, letter: ConsumedRecord, *, has_events: bool
+    ) -> None:
+        record = original(letter)._replace(partition=owned.place.partition)
+        if not is_of_group(letter, self._member.group) or record.topic != owned.place.topic:
+            return  # its topic has lost records, and has given the offset to another
+        noted = keys.number_of(letter.headers.get(ORIGIN_VERSION))
+        known = -1 if noted is None else noted
+        version: int | None = known
+        if has_events and record.key:
+            position = owned.reader.next_offset
+            version = await self._version(owned, record, known)
+            if version is not None and owned.reader.next_offset != position:
+                # The runner may have got the stream's deletion meanwhile, which must come last.
+                async with self.checking:
+                    version = await self._version(owned, record, known)
+        if self._owned(owned.source) is owned:
+            progress.undelivered.discard(letter.offset)
+            if version is not None:
+                progress.deliveries[letter.offset] = self._deliver(record, version)
+
+    async def _version(self, owned: _Owned, record: ConsumedRecord, known: int) -> int | None:
+        """The version of an event, which earlier releases have not stored. None: it is deleted."""
+        services, topic_id = self._services, owned.reader._topic_id
+        page = (
+            await services.keyed_calls()
+            .in_partition(record.partition)
+            .read(
+                record.topic,
+                record.key or b"",
+                version=0,
+                reverse=False,
+                max_records=1,
+                min_offset=record.offset,
+                topic_id=text_of(topic_id),
+            )
+        )
+        following = page.records[0] if page.encoded else None
+        if following is not None and following.offset == record.offset:
+            return following.version
+        if record.value is None:
+            return known  # a tombstone has no data, and its handler may still have to delete some
+        find_start = partial(services.offset, owned.place, topic_id, "earliest")
+        return None if await is_deleted_event(record.offset, following, find_start) else known
+
+    async def _keep_trying(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Repeat ``work`` during an outage, unless the run has to end. Errors are only logged,
+        because a program that cannot read its dead letters must go on with its records."""
+        while True:
+            try:
+                return await work()
+            except InvariantViolation:
+                raise
+            except QuorumlogError as error:
+                _log.warning("dead_letters_not_read", group=self._member.group, error=str(error))
+                if not (can_join_again(error) and self._member.options.follow):
+                    return None
+            await asyncio.sleep(_RETRY_S)
+
+
+def _size_of(record: ConsumedRecord) -> int:
+    return (
+        len(record.value or b"") + len(record.key or b"") + sum(map(len, record.headers.values()))
+    )
