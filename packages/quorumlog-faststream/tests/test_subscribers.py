@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, ContextVar
 
 import pytest
-from faststream import AckPolicy
+from faststream import AckPolicy, ExceptionMiddleware
 from faststream.exceptions import NackMessage, RejectMessage, SetupError, SkipMessage, StopConsume
 
-from quorumlog import UnknownTopic
+from quorumlog import RetryLater, UnknownTopic
 from quorumlog.testing import MemoryNode
 from quorumlog_faststream import (
     QuorumlogBroker,
@@ -371,3 +371,43 @@ async def test_a_refused_output_without_the_handlers_context_repeats_the_message
         producers[0].abort()
         await producers[1].close()
         assert await broker.client.offset("out", 0, "latest") == 1
+
+
+@pytest.mark.parametrize("policy", sorted(set(AckPolicy) - {AckPolicy.ACK_FIRST}))
+@pytest.mark.parametrize(
+    "options", [{"group": "g"}, {"queue": "q", "max_attempts": 1, "ordered": True}, {}], ids=str
+)
+async def test_retry_later_uses_no_attempt_and_keeps_the_order(broker, options, policy) -> None:
+    seen = []
+
+    @broker.subscriber("t", ack_policy=policy, retry_delay_s=3600, **options)
+    async def handle(body: str, message: QuorumlogMessage) -> None:
+        seen.append((body, message.attempt))
+        if len(seen) < 3:
+            raise RetryLater("the database is down", delay_s=0.01)
+        await message.ack()
+
+    async with TestQuorumlogBroker(broker):
+        for body in "ab":
+            await broker.publish(body, "t", key=b"k")
+    assert seen == [("a", 1)] * 3 + [("b", 1)]
+
+
+@pytest.mark.parametrize("raised", [OSError, RetryLater])
+async def test_a_middleware_may_raise_or_suppress_retry_later(raised) -> None:
+    async def on_error(error: Exception) -> None:
+        if isinstance(error, OSError):
+            raise RetryLater
+
+    seen = []
+    broker = QuorumlogBroker(logger=None, middlewares=[ExceptionMiddleware({Exception: on_error})])
+
+    @broker.subscriber("t", group="g", retry_delay_s=0.01)
+    async def handle(body: str) -> None:
+        seen.append(body)
+        if len(seen) == 1:
+            raise raised
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch("a", "b", topic="t")
+    assert seen == ["a", "a", "b"]

@@ -20,7 +20,7 @@ from typing import Final
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.groups.consumer import GroupConsumer
-from quorumlog.client.groups.jobs import Job
+from quorumlog.client.groups.jobs import Job, postponed
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import GIVEN_BACK
 from quorumlog.runtime.backoff import delay_after
@@ -59,6 +59,10 @@ class Delivery(ABC):
 
     @abstractmethod
     async def reject(self, reason: str) -> None: ...
+
+    @abstractmethod
+    def postpone(self, delay_s: float) -> None:
+        """As :meth:`release`, but this attempt does not count."""
 
     @abstractmethod
     async def skip(self) -> None:
@@ -128,6 +132,9 @@ class _JobDelivery(Delivery):
     async def reject(self, reason: str) -> None:
         await self._job.reject(reason)
 
+    def postpone(self, delay_s: float) -> None:
+        self._job._settle_soon(postponed(delay_s))
+
     async def skip(self) -> None:
         await self._job.release(self.retry_delay_s, "the handler has not acknowledged the message")
 
@@ -176,7 +183,7 @@ class LogSource(Source):
     async def _wait_for_retry(self, delivery: "_LogDelivery") -> None:
         if delivery.again_at_s is not None:
             await asyncio.sleep(delivery.again_at_s - asyncio.get_running_loop().time())
-            self._released[delivery.record.partition] = delivery.record.offset, delivery.attempt
+            self._released[delivery.record.partition] = delivery.record.offset, delivery.failures
 
     async def commit(self, delivery: "_LogDelivery") -> None:
         # A commit covers all records that were returned, so a late one would cover a later record.
@@ -219,6 +226,7 @@ class _LogDelivery(Delivery):
     Attributes:
         is_finished: the position may pass the record.
         again_at_s: it was released, and is delivered again at this time of the event loop.
+        failures: the attempts that it has used by then.
     """
 
     def __init__(
@@ -226,6 +234,7 @@ class _LogDelivery(Delivery):
     ) -> None:
         super().__init__(record, attempt, retry_delay_s)
         self.is_finished = False
+        self.failures = attempt
         self.again_at_s: float | None = None
         self._source = source
 
@@ -238,6 +247,10 @@ class _LogDelivery(Delivery):
 
     async def reject(self, reason: str) -> None:
         await self.accept()
+
+    def postpone(self, delay_s: float) -> None:
+        self.failures -= 1
+        self.again_at_s = asyncio.get_running_loop().time() + delay_s
 
     async def skip(self) -> None:
         self.is_finished = True

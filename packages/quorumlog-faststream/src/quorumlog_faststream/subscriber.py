@@ -24,16 +24,19 @@ from faststream._internal.constants import EMPTY
 from faststream._internal.endpoint.subscriber import SubscriberUsecase
 from faststream._internal.endpoint.subscriber.call_item import CallsCollection
 from faststream._internal.endpoint.utils import process_msg
+from faststream._internal.types import BrokerMiddleware
 from faststream.exceptions import IncorrectState, SetupError
 from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
+from quorumlog.handlers.failures import postponement
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.message import QuorumlogMessage
+from quorumlog_faststream.postponing import Postponing
 from quorumlog_faststream.publisher import ReplyPublisher
 from quorumlog_faststream.sources import Delivery, GroupSource, LogSource, QueueSource, Source
 from quorumlog_faststream.specification import SubscriberDocument
@@ -120,6 +123,12 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
     @property
     def _connection(self) -> Connection:
         return cast(QuorumlogConfig, self._outer_config).connection
+
+    @property
+    def _broker_middlewares(self) -> Sequence[BrokerMiddleware[Delivery]]:
+        # On both sides, because the program's middlewares may raise RetryLater, or suppress it.
+        own = super()._broker_middlewares
+        return (Postponing, *own, Postponing) if own else (Postponing,)
 
     async def start(self) -> None:
         """Join the group. Raises UnknownTopic, and the other errors of the client."""
@@ -290,7 +299,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         try:
             return await super().process_message(msg)
         except Exception as error:
-            if msg.attempt == 1:
+            if msg.attempt == 1 and postponement(error) is None:
                 self._connection.hooks.failed(msg.record, error)
             raise
 
