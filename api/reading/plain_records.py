@@ -44,12 +44,14 @@ class PlainRecords(NamedTuple):
 
     Attributes:
         encoded: the records as field 1 of a message.
+        newest_ms: none of them was appended later.
     """
 
     partition: int
     next_offset: int
     offsets: Sequence[int] = ()
     encoded: bytes = b""
+    newest_ms: int = 0
 
     def split(self, count: int) -> "tuple[PlainRecords, PlainRecords | None]":
         """Return the first ``count`` records, and the rest if there is any."""
@@ -57,7 +59,9 @@ class PlainRecords(NamedTuple):
             return self, None
         records = EncodedBatch.FromString(self.encoded).records[:count]
         encoded = EncodedBatch(records=records).SerializeToString()
-        first = PlainRecords(self.partition, self.offsets[count], self.offsets[:count], encoded)
+        first = self._replace(
+            next_offset=self.offsets[count], offsets=self.offsets[:count], encoded=encoded
+        )
         rest = self._replace(offsets=self.offsets[count:], encoded=self.encoded[len(encoded) :])
         return first, rest
 
@@ -124,11 +128,12 @@ async def take_records(slices: deque[PageSlice], partition: int, max_bytes: int)
                 raise
             break  # the next call raises it, after these records
         max_bytes -= _size_of(slices[0])
+        newest_ms = slices[0].timestamps_ms[-1]
         offsets += slices.popleft().offsets
     next_offset = offsets[-1] + 1
     is_dense = next_offset - offsets[0] == len(offsets)
     kept = range(offsets[0], next_offset) if is_dense else offsets
-    return PlainRecords(partition, next_offset, kept, b"".join(encoded))
+    return PlainRecords(partition, next_offset, kept, b"".join(encoded), newest_ms)
 
 
 def _size_of(records: PageSlice) -> int:

@@ -6,8 +6,10 @@ from uuid import uuid4
 import pytest
 
 from quorumlog import AsyncClient
+from quorumlog.client.groups.relayed import RelayedMember
 from quorumlog.gateway.member_stream import MemberStream
 from quorumlog.net.channels import open_channel
+from quorumlog.protocol.finished_ranges import FinishedRanges
 from support.group_members import send, take
 from support.plain_calls import PlainCalls, reason_of
 from support.scrapes import node_in
@@ -85,3 +87,39 @@ async def test_a_node_that_stops_waits_only_for_running_jobs(tmp_path, monkeypat
         await closing
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         assert await next_jobs(client, "t", "q", 1) == [(b"next" if finishes else b"running", 1)]
+
+
+@pytest.mark.parametrize("size_bytes", [1, 300_000])
+async def test_clean_leaves_repeat_no_acknowledged_record(client, topic, calls, size_bytes):
+    await send(client, topic, [bytes(size_bytes)] * 8)
+    for expected, finished in (
+        ([*range(8)], {1, 2, 4, 7}),
+        ([0], set()),
+        ([0, 3], {3}),
+        ([0, 5, 6], {6}),
+    ):
+        member = await calls.join(topic, topic, window=len(expected))
+        records = await member.take(len(expected))
+        assert [each.offset for each in records.values()] == expected
+        await member.send(ack_ids=[id for id in records if records[id].offset in finished])
+        await member.leave()
+    await send(client, topic, [b"new"])
+    handled = []
+
+    async def handle(record):
+        handled.append(record.offset)
+
+    async with client.group_consumer(topic, topic, follow=False) as consumer:
+        await consumer.work(handle)
+    assert handled == [0, 5, 8]
+
+
+async def test_ranges_that_are_older_than_their_records_skip_nothing(client, topic, calls):
+    """As after a restore, when other records have got the same offsets."""
+    await send(client, topic, [b"v"] * 3)
+    earlier = RelayedMember(client, topic, topic, "earliest")
+    await earlier.finish(await earlier.next_rebalance())
+    await earlier.store({0: (0, FinishedRanges((1, 2), time_ms=1))})
+    await earlier.close()
+    member = await calls.join(topic, topic, window=2)
+    assert [each.offset for each in (await member.take(2)).values()] == [0, 1]

@@ -30,7 +30,9 @@ def test_exactly_the_unfinished_records_are_sent_in_order_also_by_the_next_owner
         committed, finished = unsent.progress(pending.values())
         assert set(log).difference(range(committed), *finished) == unfinished
         if rng.random() < 0.1:
-            unsent, pending = UnsentOffsets(committed, finished), {}
+            unsent, pending = UnsentOffsets(committed), {}
+            for each in finished:
+                unsent.skip(each)
 
 
 def test_postponed_neighbours_of_a_compacted_topic_are_one_range():

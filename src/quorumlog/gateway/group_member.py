@@ -12,7 +12,6 @@ from quorumlog.client.groups.relayed import RelayedMember
 from quorumlog.errors import AssignmentLost, InvalidArgument
 from quorumlog.gateway.member_stream import MemberStream, postponement_s
 from quorumlog.gateway.partition_feed import Partition, PartitionFeed, Receipt
-from quorumlog.gateway.unsent_offsets import UnsentOffsets
 from quorumlog.handlers.defaults import DEFAULT_RECORD_GRACE_S
 from quorumlog.metadata.proposer import wait_for_metadata
 from quorumlog.protocol._pb import plain_pb2 as pb
@@ -21,7 +20,7 @@ _COMMIT_S: Final = 1.0
 
 
 class GroupMember:
-    """The ``Membership`` that commits each partition up to its first unacknowledged record."""
+    """The ``Membership`` that commits the acknowledged records of its partitions."""
 
     _feed: PartitionFeed
     """It exists once the member has joined."""
@@ -83,8 +82,7 @@ class GroupMember:
             return metadata.has_topic(topic) and metadata.partition_count(topic) > max(numbers)
 
         await wait_for_metadata(metadata, knows_partitions, RETRY_BUDGET_S)
-        for number in sorted(numbers):
-            self._feed.add(number, UnsentOffsets(committed[number]))
+        self._feed.add({number: committed[number] for number in sorted(numbers)})
         self._stream.send(assignment={"partitions": sorted(self._feed.partitions)})
 
     async def _hand_over(self, numbers: set[int]) -> None:
@@ -117,6 +115,4 @@ class GroupMember:
         for id, receipt in self._stream.unacknowledged.items():
             pending[receipt.partition].append(receipt.span(id))
         partitions = self._feed.partitions.values()
-        await self._member.store(
-            {each.number: each.unsent.progress(pending[each])[0] for each in partitions}
-        )
+        await self._member.store({each.number: each.progress(pending[each]) for each in partitions})

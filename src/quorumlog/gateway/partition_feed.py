@@ -14,7 +14,7 @@ revoked    it is about to move                         stops
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Literal, NamedTuple
@@ -26,6 +26,8 @@ from quorumlog.errors import Overloaded
 from quorumlog.gateway.member_stream import MemberStream
 from quorumlog.gateway.unsent_offsets import Run, UnsentOffsets
 from quorumlog.partition.values import At
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol.finished_ranges import NO_RANGES, FinishedRanges
 
 MAX_GAPS: Final = 100_000
 """Separate ranges of postponed records. Each partition of a member has an equal share."""
@@ -38,12 +40,16 @@ class Partition:
     """One assignment of a partition.
 
     Attributes:
+        inherited: what earlier owners have finished, above the records that were read.
+        newest_ms: no record that was read was appended later.
         pending: the number of its records that are sent and not acknowledged.
         timer: stops the reader of a full partition, or opens a paused one.
     """
 
     number: int
     unsent: UnsentOffsets
+    inherited: FinishedRanges
+    newest_ms: int = 0
     pending: int = 0
     state: _State = "open"
     timer: asyncio.TimerHandle | None = None
@@ -52,6 +58,29 @@ class Partition:
         if self.timer is not None:
             self.timer.cancel()
         self.state, self.timer = state, timer
+
+    def note_read(self, records: PlainRecords) -> None:
+        """Skip the inherited ranges among ``records``, unless a restore has replaced these."""
+        self.newest_ms = max(self.newest_ms, records.newest_ms)
+        inherited, end = self.inherited, records.next_offset
+        if not inherited.edges:
+            return
+        if records.newest_ms > inherited.time_ms:
+            parsed = pb.JoinGroupResponse.FromString(records.encoded).records
+            if any(inherited.is_outdated_by(each.offset, each.timestamp_ms) for each in parsed):
+                self.inherited = NO_RANGES
+                return
+        edges = inherited.edges
+        for at in range(0, bisect_left(edges, end), 2):
+            self.unsent.skip(range(edges[at], min(edges[at + 1], end)))
+        self.inherited = inherited.above(end)
+
+    def progress(self, unacknowledged: Iterable[range]) -> tuple[int, FinishedRanges]:
+        """Return the offset to commit, and the finished ranges above it."""
+        offset, finished = self.unsent.progress(unacknowledged)
+        # A later time would vouch for inherited ranges that nothing has checked.
+        time_ms = self.inherited.time_ms if self.inherited.edges else self.newest_ms
+        return offset, self.inherited.updated(finished, time_ms)
 
 
 class Receipt(NamedTuple):
@@ -88,9 +117,13 @@ class PartitionFeed:
         finally:
             reader.drop()
 
-    def add(self, number: int, unsent: UnsentOffsets) -> None:
-        self.partitions[number] = Partition(number, unsent)
-        self._open(self.partitions[number])
+    def add(self, committed: Mapping[int, tuple[int, FinishedRanges]]) -> None:
+        """Begin these partitions. Half of their gaps stay free for postponed records."""
+        max_ranges = MAX_GAPS // 2 // (len(self.partitions) + len(committed))
+        for number, (offset, finished) in committed.items():
+            inherited = finished.above(offset, max_ranges)
+            self.partitions[number] = Partition(number, UnsentOffsets(offset), inherited)
+            self._open(self.partitions[number])
 
     def revoke(self, partition: Partition) -> None:
         partition.enter("revoked")
@@ -151,6 +184,7 @@ class PartitionFeed:
         limit = stream.join.partition_window
         if limit:
             room = min(room, limit - partition.pending)
+        partition.note_read(records)
         runs = partition.unsent.take(records.offsets, records.next_offset, room)
         passed, rest = records.split(bisect_left(records.offsets, partition.unsent.first))
         if partition.unsent.first > records.next_offset:

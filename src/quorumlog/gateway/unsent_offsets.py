@@ -26,14 +26,8 @@ class UnsentOffsets:
     """Sorted ranges that do not touch, of which the last has no end. Those before it are postponed
     records, or gaps that the previous owner has left."""
 
-    def __init__(self, committed: int, finished: Iterable[range] = ()) -> None:
-        self._ranges: list[range] = []
-        start = committed
-        for each in finished:
-            if each.start > start:
-                self._ranges.append(range(start, each.start))
-            start = max(start, each.stop)
-        self._ranges.append(range(start, _NO_END))
+    def __init__(self, committed: int) -> None:
+        self._ranges = [range(committed, _NO_END)]
 
     @property
     def first(self) -> int:
@@ -42,6 +36,13 @@ class UnsentOffsets:
     @property
     def gap_count(self) -> int:
         return len(self._ranges) - 1
+
+    def skip(self, finished: range) -> None:
+        """Remove offsets above all that were taken or skipped."""
+        start = self._ranges.pop().start
+        if start < finished.start:
+            self._ranges.append(range(start, finished.start))
+        self._ranges.append(range(finished.stop, _NO_END))
 
     def take(self, offsets: Sequence[int], next_offset: int, count: int) -> list[Run]:
         """Remove and return up to ``count`` of ``offsets``. They must include all records from

@@ -12,6 +12,7 @@ from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import AssignmentLost
 from quorumlog.protocol._pb import table_pb2
+from quorumlog.protocol.finished_ranges import FinishedRanges
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import Start
 
@@ -46,18 +47,21 @@ class RelayedMember(Member[Any]):
         return self._layouts[self._topic].id
 
     @property
-    def committed(self) -> dict[int, int]:
-        """The committed offset of each partition that is assigned."""
-        return {place.partition: owned.committed for place, owned in self._owned.items()}
+    def committed(self) -> dict[int, tuple[int, FinishedRanges]]:
+        """The committed offset of each assigned partition, and the finished ranges above it."""
+        return {at.partition: (each.committed, each.finished) for at, each in self._owned.items()}
 
     async def next_rebalance(self) -> Rebalance:
         """Raises AssignmentLost. This node may be cut off, so its caller should try another one."""
         return cast(Rebalance, await self.step(None))
 
-    async def store(self, offsets: Mapping[int, int]) -> None:
-        """Commit the offsets of those partitions that are still assigned."""
-        owned = [each for each in self._owned.values() if each.place.partition in offsets]
-        await self._store({each: offsets[each.place.partition] for each in owned})
+    async def store(self, progress: Mapping[int, tuple[int, FinishedRanges]]) -> None:
+        """Commit the progress of those partitions that are still assigned."""
+        offsets: dict[_Owned, int] = {}
+        for place, owned in self._owned.items():
+            if place.partition in progress:
+                offsets[owned], owned.finished = progress[place.partition]
+        await self._store(offsets)
 
     def _ready(self, max_records: int) -> Rebalance | bool | None:
         ready = super()._ready(max_records)
