@@ -15,17 +15,21 @@ import quorumlog
 from quorumlog import JSON, Codec, Reject, RetryLater, Unavailable
 from quorumlog.eventstore import NewEvent
 from support.coordinators import on_nodes
+from support.gateway_worker import GatewayWorker
 from support.waiting import until
 
 KINDS = ["group", "checkpoint", "subscription", "queue"]
 all_kinds = pytest.mark.parametrize("kind", KINDS)
+with_grpc = pytest.mark.parametrize("kind", [*KINDS, "grpc queue", "grpc group"])
+with_grpc_queue = pytest.mark.parametrize("kind", [*KINDS, "grpc queue"])
+"""A consumer group of ``JoinGroup`` has no attempts and no dead letters."""
 
 
 class Service:
     """Calls a handler with the data of each event. All events have one key."""
 
-    def __init__(self, client, kind):
-        self.client, self.kind = client, kind
+    def __init__(self, client, kind, cluster=None):
+        self.client, self.kind, self._cluster = client, kind, cluster
         self.store = client.event_store("in")
         self.calls, self.done, self._dead = Counter(), [], []
 
@@ -33,7 +37,7 @@ class Service:
         await self.store.append("key", *[NewEvent({"n": n}, "t") for n in range(count)])
 
     async def dead(self):
-        if self.kind == "subscription":
+        if self.kind in ("subscription", "grpc group"):
             return self._dead
         await asyncio.sleep(2)  # a queue moves them in the background
         async with self.client.consumer("in.g.dead-letters", codec=JSON, follow=False) as letters:
@@ -51,6 +55,11 @@ class Service:
         client, options = self.client, {"retry_delay_s": 0.01, **options}
         if self.kind == "queue":
             opened = client.queue("in", "g", codec=codec, max_attempts=max_attempts, ordered=True)
+        elif self.kind == "grpc queue":
+            queue = {"max_attempts": max_attempts, "ordered": True}
+            opened = GatewayWorker(self._cluster, topic="in", group="g", queue=queue, window=3)
+        elif self.kind == "grpc group":
+            opened = GatewayWorker(self._cluster, topic="in", group="g", partition_window=1)
         elif self.kind == "subscription":
             opened = self.store.subscribe()
             options["on_dead_letter"] = lambda event, _: self._dead.append(event.data["n"])
@@ -72,31 +81,31 @@ class Service:
             await until(lambda: 2 in self.done, timeout_s=60)
 
 
-@all_kinds
+@with_grpc_queue
 @on_nodes(1)
 async def test_each_attempt_gets_the_value_as_it_is_stored(cluster, client, kind):
     async def handle(data):
         if data.pop("n") == 1:
             raise ConnectionError
 
-    service = Service(client, kind)
+    service = Service(client, kind, cluster)
     await service.run(handle, max_attempts=3)
     assert (service.calls[1], service.done, await service.dead()) == (3, [0, 2], [1])
 
 
-@all_kinds
+@with_grpc_queue
 @on_nodes(1)
 async def test_a_rejected_record_gets_one_call(cluster, client, kind):
     async def handle(data):
         if data["n"] == 1:
             raise Reject("no") from Unavailable("the handler has the last word")
 
-    service = Service(client, kind)
+    service = Service(client, kind, cluster)
     await service.run(handle)
     assert (service.calls[1], await service.dead()) == (1, [1])
 
 
-@all_kinds
+@with_grpc
 @pytest.mark.parametrize(
     "error", [RetryLater(), ExceptionGroup("", [KeyError(), RetryLater()]), Unavailable("down")]
 )
@@ -106,12 +115,12 @@ async def test_not_now_costs_no_attempt_and_keeps_the_order(cluster, client, kin
         if data["n"] == 1 and service.calls[1] < 6:
             raise error
 
-    service = Service(client, kind)
+    service = Service(client, kind, cluster)
     await service.run(handle, max_attempts=1, concurrency=3)
     assert (service.done, await service.dead()) == ([0, 1, 2], [])
 
 
-@all_kinds
+@with_grpc
 @pytest.mark.parametrize(("delay_s", "least_s", "most_s"), [(None, 1, 10.5), (12, 11.9, 12.5)])
 @on_nodes(1)
 async def test_the_delays_of_not_now(cluster, client, kind, delay_s, least_s, most_s):
@@ -122,10 +131,13 @@ async def test_the_delays_of_not_now(cluster, client, kind, delay_s, least_s, mo
         if times_s[-1] - times_s[0] < 35:
             raise RetryLater(delay_s=delay_s)
 
-    await Service(client, kind).run(handle, retry_delay_s=1)
+    await Service(client, kind, cluster).run(handle, retry_delay_s=1)
     delays_s = [later - each for each, later in pairwise(times_s[:-2])]
     assert least_s - 0.01 <= min(delays_s)
-    assert 8 <= max(delays_s) <= most_s
+    if kind.startswith("grpc"):  # its default does not grow
+        assert max(delays_s) <= least_s + 0.6
+    else:
+        assert 8 <= max(delays_s) <= most_s
 
 
 @pytest.mark.parametrize("kind", ["group", "checkpoint", "queue"])
@@ -181,10 +193,10 @@ async def test_a_timeout_during_an_outage_is_no_attempt(cluster, client, kind, c
     assert (service.done, await service.dead()) == ([0, 1, 2], [])
 
 
-@all_kinds
+@with_grpc
 @on_nodes(1)
 async def test_deployments_cost_no_attempts(cluster, client, kind):
-    service = Service(client, kind)
+    service = Service(client, kind, cluster)
     await service.fill(1)
     for count in 1, 2:
         async with service.running(lambda _: asyncio.sleep(100), max_attempts=1, grace_s=0.1):
