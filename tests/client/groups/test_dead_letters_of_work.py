@@ -298,3 +298,28 @@ async def test_a_tally_beyond_the_end_of_its_topic_hides_no_new_dead_letter(clus
     await send(client, "in", [b""])
     await run(client, reject)
     assert (await letters(client), await figures(client)) == ([(1, 1, "no")], ({"in": 1}, 0))
+
+
+STORED_KEYS = {
+    "letter-topic/dead/%(dead)d/0": '{"first_ends":[0],"searched":[]}',
+    "letters/in/dead/%(dead)d/0": '{"start":2,"end":4,"letters":1,"copies":[3]}',
+    "redriven/in/%(in)d/0/0000000000000000009.000": (
+        '{"topic":"dead","number":%(dead)d,"partition":0,"offsets":[1]}'
+    ),
+}
+"""Later releases must read these. Do not change them."""
+
+
+@on_nodes(1)
+async def test_the_stored_keys_keep_their_meaning(cluster, client):
+    await fill(client, "in", 1, 4)
+    await run(client, reject)
+    assert (await records_of(client, "dead"))[0].headers["quorumlog-group"] == b"g"
+    numbers = {topic: cluster.metadata.partition(topic, 0).group for topic in ("in", "dead")}
+    table = client.table("quorumlog-group.g")
+    for entry in await table.list(keys.LETTER_TOPIC):
+        await table.delete(entry.key)
+    for key, value in STORED_KEYS.items():
+        await table.put(key % numbers, (value % numbers).encode())
+    assert (await letters(client), await figures(client)) == ([(2, 1, "no")], ({"in": 1}, 1))
+    assert places(await run(client)) == [(0, 1)]
