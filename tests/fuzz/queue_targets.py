@@ -7,6 +7,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import group_letters as letters
+from quorumlog.protocol.finished_ranges import _Stored, decode_ranges, encode_ranges
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, encode_chunk, record_of, states_in
 from quorumlog.protocol.transaction_keys import ONGOING, Ending, Entry
@@ -20,6 +21,7 @@ _VALUES: Final = (
     Owner(7, 0),
     QueueSettings(),
     Death("t", 2, "no"),
+    _Stored(3, [1, 9, 2, 5], 77),
     letters.LetterTopic([3], []),
     letters.Tally(1, 5, 2, [3]),
     letters.Redrive("d", 4, 0, [1, 2]),
@@ -52,6 +54,9 @@ def _check_key(data: bytes) -> None:
 
 
 def _check_value(data: bytes) -> None:
+    ranges = decode_ranges(data, 3)
+    expect(decode_ranges(encode_ranges(ranges, 3), 3) == ranges, "finished ranges are read back")
+    expect(not ranges.covers(2), "finished ranges are above their position")
     found = [
         each
         for each in (

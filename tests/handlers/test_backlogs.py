@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from quorumlog import JSON, RetryLater
+from quorumlog import JSON, RetryLater, StaleFencingToken
 from quorumlog.client.consuming import budget
 from quorumlog.handlers import read_ahead
 from quorumlog.protocol.finished_ranges import FinishedRanges, decode_ranges, encode_ranges
@@ -230,6 +230,24 @@ async def test_finished_ranges_skip_no_record_that_is_newer_than_they_are(cluste
     await transaction.put(entry.key, encode_ranges(ranges, 3)).commit()
     await client.append_at("in", 0, 100, [b"1"])
     assert 100 in await remaining(client)
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+@on_nodes(1)
+async def test_the_successors_of_a_lost_output_are_repeated_with_it(cluster, client, concurrency):
+    """Otherwise the next run would leave the key in the state of the earlier record."""
+    await fill(client, 4, keys=1)
+    await client.fence("t", 0, 2)
+    producer = client.producer("t", fencing_token=1)
+
+    async def handle(record):
+        if record.offset == 0:
+            await producer.produce(b"")
+
+    with pytest.raises(StaleFencingToken):
+        await work_for(60, reader(client), handle, concurrency=concurrency)
+    producer.abort()
+    assert await remaining(client) == [0, 1, 2, 3]
 
 
 def test_the_stored_form_of_finished_ranges():

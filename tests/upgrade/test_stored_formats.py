@@ -39,7 +39,7 @@ from upgrade.release import (
     source_of,
 )
 
-IGNORED_BY_RELEASE_0_6 = {"key letter-topic/", "key letters/", "key redriven/"}
+IGNORED_BY_RELEASE_0_6 = {"key finished/", "key letter-topic/", "key letters/", "key redriven/"}
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""
 

@@ -361,6 +361,9 @@ class RecordRunner:
         count = call.handled_count
         if self._options.concurrency == 1:
             self._slice_records = 2 * count + 1
+        if (confirmed_count := call.outputs.finished_count() * call.input_size) < count:
+            for run in call.in_window(max(confirmed_count, call.committed_count), count):
+                self._source.window.partitions[run.partition].unconfirmed.update(run.offsets)
         if count:
             self._backlog.advance(lot, count, is_success=True)
         if (lot.size or call.error is not None) and may_go_on:

@@ -38,6 +38,8 @@ class PartitionWindow:
     Attributes:
         unfinished: the records by offset, in the order in which they were read.
         spent: those that have to be decoded again, because a call has failed.
+        unconfirmed: those that wait for their outputs while their lanes have gone on. If one is
+            repeated, the later records of its key must be repeated too.
         finished_end: the offset after the highest finished record.
         record_count, size_bytes: of all chunks. Finished ones count while an earlier one is
             unfinished, so a limit on these also limits what a crash repeats.
@@ -46,6 +48,7 @@ class PartitionWindow:
     def __init__(self) -> None:
         self.unfinished: dict[int, Any] = {}
         self.spent: set[int] = set()
+        self.unconfirmed: set[int] = set()
         self.chunks: deque[Chunk] = deque()
         self.finished_end = self.record_count = self.size_bytes = 0
         self._extras: dict[int, Chunk] = {}
@@ -79,6 +82,8 @@ class PartitionWindow:
                 break
             if start is not None and start < offset:
                 yield range(start, offset)
+            if offset in self.unconfirmed:
+                return
             if offset >= 0:
                 start = offset + 1
         if start is not None and start < self.finished_end:
@@ -89,6 +94,8 @@ class PartitionWindow:
         deque(map(unfinished.pop, offsets, repeat(None)), 0)  # a loop would take twice as long
         if self.spent:
             self.spent.difference_update(offsets)
+        if self.unconfirmed:
+            self.unconfirmed.difference_update(offsets)
         for offset in offsets if self._extras else ():
             self._extras.pop(offset, None)
         while unfinished and chunks and self._last_open not in unfinished:
