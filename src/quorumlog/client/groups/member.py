@@ -192,6 +192,50 @@ class _Owned:
         return self.reader.next_offset != self.reader.skip_removed(self.committed)
 
 
+class _Commit:
+    """What one commit stores for a partition. It writes only what the group does not have."""
+
+    def __init__(self, owned: _Owned, position: int, finished: FinishedRanges) -> None:
+        self.position = position
+        self._owned = owned
+        self._finished = finished
+        self._redrive = owned.redrive
+        self._redrive_value = None if owned.redrive is None else owned.redrive.value()
+
+    @property
+    def moves(self) -> bool:
+        return self.position != self._owned.committed
+
+    @property
+    def is_change(self) -> bool:
+        return self._changes_progress or self._changed_redrive is not None
+
+    @property
+    def _changes_progress(self) -> bool:
+        return self.moves or self._finished != self._owned.committed_finished
+
+    @property
+    def _changed_redrive(self) -> "Progress | None":
+        is_changed = self._redrive is not None and self._redrive.stored != self._redrive_value
+        return self._redrive if is_changed else None
+
+    def write(self, transaction: AsyncTransaction[bytes]) -> None:
+        source = self._owned.source
+        if self._changes_progress:
+            transaction.put(position_key(source), b"%d" % self.position)
+            if self._finished.edges:
+                transaction.put(finished_key(source), encode_ranges(self._finished, self.position))
+            elif self._owned.committed_finished.edges:
+                transaction.delete(finished_key(source))
+        if (redrive := self._changed_redrive) is not None:
+            redrive.write(transaction, self._redrive_value)
+
+    def note_stored(self) -> None:
+        self._owned.committed, self._owned.committed_finished = self.position, self._finished
+        if self._redrive is not None:
+            self._redrive.stored = self._redrive_value
+
+
 class Member(Generic[V]):
     """The state of one member of a consumer group.
 
@@ -1006,16 +1050,14 @@ class Member(Generic[V]):
         lease = self._lease
         if lease is None or not (positions or released or outputs):
             return {}
-        positions = {each: self._committable(each, offset) for each, offset in positions.items()}
-        for owned, position in positions.items():
-            owned.requested = position
         # Now, because a later transaction may finish a record while this commit waits its turn.
-        redrives = {
-            each: (each.redrive, each.redrive.value()) for each in positions if each.redrive
-        }
-        storing = self._tasks.start(
-            self._try(lease, positions, redrives, released, outputs), self.group
-        )
+        commits, room = {}, _RANGES_PER_COMMIT
+        for owned, offset in positions.items():
+            owned.requested = position = self._committable(owned, offset)
+            ranges = owned.finished.above(position, min(room, MAX_RANGES))
+            room -= len(ranges.edges) // 2
+            commits[owned] = _Commit(owned, position, ranges)
+        storing = self._tasks.start(self._try(lease, commits, released, outputs), self.group)
         self._storing = storing
         await asyncio.wait([storing])
         if storing.cancelled():
@@ -1028,12 +1070,11 @@ class Member(Generic[V]):
     async def _try(
         self,
         lease: AsyncLease,
-        positions: Mapping[_Owned, int],
-        redrives: "Mapping[_Owned, tuple[Progress, bytes | None]]",
+        commits: Mapping[_Owned, _Commit],
         released: Sequence[_Owned],
         outputs: AsyncTransaction[bytes] | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
-        """Commit ``positions`` and ``outputs``, and release partitions. Returns the moved
+        """Store ``commits`` and ``outputs``, and release partitions. Returns the moved
         positions.
 
         This is a task of its own, whose caller may be cancelled. So it returns an error as a value.
@@ -1043,21 +1084,10 @@ class Member(Generic[V]):
                 # The table may still have the lease. But an earlier commit may have failed, and
                 # these positions would skip its outputs.
                 return AssignmentLost(self.group)
-            moved = {
-                owned: position
-                for owned, position in positions.items()
-                if position != owned.committed
-            }
-            finished = _ranges_to_store(positions)
-            redriven = {
-                owned: (progress, value)
-                for owned, (progress, value) in redrives.items()
-                if value != progress.stored
-            }
+            changed = {owned: each for owned, each in commits.items() if each.is_change}
+            moved = {owned.place: each.position for owned, each in changed.items() if each.moves}
             leaving = dict.fromkeys(released)
-            touched = [
-                each for each in {**moved, **finished, **redriven, **leaving} if not each.is_deleted
-            ]
+            touched = [each for each in {**changed, **leaving} if not each.is_deleted]
             try:
                 if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
@@ -1068,11 +1098,8 @@ class Member(Generic[V]):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
                     for owned in chunk:
                         transaction.if_revision(owned.key, owned.epoch)
-                        if owned in moved or owned in finished:
-                            _put_position(transaction, owned, positions[owned], finished.get(owned))
-                        if owned in redriven:
-                            progress, value = redriven[owned]
-                            progress.write(transaction, value)
+                        if owned in changed:
+                            changed[owned].write(transaction)
                         if owned in leaving:
                             gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
                             transaction.delete(owned.key).delete(gives)
@@ -1081,42 +1108,14 @@ class Member(Generic[V]):
                 self.leave(f"a commit has failed: {error}", lease)
                 is_lost = isinstance(error, LeaseEnded | ComparisonFailed)
                 return AssignmentLost(self.group) if is_lost else error
-            for owned, position in moved.items():
-                owned.committed = position
-            for owned, ranges in finished.items():
-                owned.committed_finished = ranges
-            for progress, value in redriven.values():
-                progress.stored = value
-            return {owned.place: position for owned, position in moved.items()}
+            for each in changed.values():
+                each.note_stored()
+            return moved
 
     async def _wait_for_outputs(self) -> None:
         """Raises the error of an output that was lost, whose input must be delivered again."""
         if (loss := await self._outputs.first_loss()) is not None:
             raise loss
-
-
-def _ranges_to_store(positions: Mapping[_Owned, int]) -> dict[_Owned, FinishedRanges]:
-    """Those that a commit of ``positions`` has to write, or to delete if they are empty."""
-    changed, room = {}, _RANGES_PER_COMMIT
-    for owned, position in positions.items():
-        ranges = owned.finished.above(position, min(room, MAX_RANGES))
-        if ranges != owned.committed_finished or (ranges.edges and position != owned.committed):
-            changed[owned] = ranges
-            room -= len(ranges.edges) // 2
-    return changed
-
-
-def _put_position(
-    transaction: AsyncTransaction[bytes],
-    owned: _Owned,
-    position: int,
-    ranges: FinishedRanges | None,
-) -> None:
-    transaction.put(position_key(owned.source), b"%d" % position)
-    if ranges == NO_RANGES:
-        transaction.delete(finished_key(owned.source))
-    elif ranges is not None:
-        transaction.put(finished_key(owned.source), encode_ranges(ranges, position))
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:
