@@ -25,7 +25,7 @@ def copy(consumer: quorumlog.SyncGroupConsumer[Any], database: sqlite3.Connectio
                 database.executemany("INSERT OR REPLACE INTO orders VALUES (?, ?)", rows)
         except sqlite3.OperationalError as error:
             # A full disk or a locked file must not turn good orders into dead letters.
-            sys.exit(f"cannot write to the database: {error}")
+            raise quorumlog.RetryLater(f"cannot write to the database: {error}") from error
 
     database.execute("CREATE TABLE IF NOT EXISTS orders (id TEXT NOT NULL PRIMARY KEY, cents INT)")
     consumer.work(write, batch_size=500, dead_letter_topic="bad-orders")

@@ -3,10 +3,18 @@
 import sqlite3
 from contextlib import closing
 
-import pytest
-
 import quorumlog
 from examples import sink
+
+
+class Recovering(sqlite3.Connection):
+    """It becomes writable after it has refused a write."""
+
+    def executemany(self, *arguments):
+        try:
+            return super().executemany(*arguments)
+        finally:
+            self.execute("PRAGMA query_only = OFF")
 
 
 def test_orders_survive_a_database_failure_and_only_bad_ones_become_dead_letters():
@@ -15,15 +23,12 @@ def test_orders_survive_a_database_failure_and_only_bad_ones_become_dead_letters
             sink.copy(consumer, database)
 
     bad = [b"not JSON", b"{}"]
-    with quorumlog.connect("memory:") as client, closing(sqlite3.connect(":memory:")) as database:
+    with quorumlog.connect("memory:") as client, closing(Recovering(":memory:")) as database:
         client.create_topic("orders")
         run()
         with client.producer("orders") as producer:
             producer.send_many([b'{"id": "a", "cents": 1}', *bad, b'{"id": "b", "cents": 2}'])
         database.execute("PRAGMA query_only = ON")
-        with pytest.raises(SystemExit, match="cannot write"):
-            run()
-        database.execute("PRAGMA query_only = OFF")
         run()
         assert database.execute("SELECT * FROM orders").fetchall() == [("a", 1), ("b", 2)]
         with client.consumer("bad-orders", follow=False) as dead_letters:

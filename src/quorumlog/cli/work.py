@@ -192,11 +192,13 @@ def work(
     """Call a Python function for each job or record.
 
     MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
-    job. An `async def` handler runs in the event loop, and a synchronous one in threads. The job is
-    accepted when the handler returns, and retried if it raises an exception or calls `sys.exit`.
+    job. An `async def` handler runs in the event loop, and a synchronous one in threads. A queue's
+    job is accepted when the handler returns, and retried after an exception or `sys.exit`.
+    `quorumlog.RetryLater` costs no attempt.
 
     With `--consumer-group` or `--checkpoint`, HANDLER gets a record, and each key keeps its order.
     Without `--dead-letter-topic`, a record that fails its last attempt ends the command with 1.
+    `sys.exit` always does.
 
     On SIGTERM or Ctrl-C, running handlers finish and the command exits with 0. An attempt that is
     cancelled after `--grace` does not count. A second signal exits at once.

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.lazy_events import Kinds, lazy_event
 from quorumlog.eventstore.limits import MAX_ID_BYTES, MAX_STREAM_BYTES, encoded_name
 from quorumlog.eventstore.models import CORRELATION_ID, SUBJECT, TYPE, Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
@@ -103,6 +102,8 @@ class EventFilter:
         if not isinstance(records, EncodedRecords):
             return None
         events: list[Event] = []
+        from quorumlog.eventstore.lazy_events import Kinds, lazy_event
+
         kinds = Kinds(self._types)
         names, prefix = self._names, self._prefix
         candidates = records.encoded

@@ -7,7 +7,15 @@ import threading
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from quorumlog import AsyncClient, Client, ClientMetrics, InvalidArgument, QuorumlogError, Reject
+from quorumlog import (
+    AsyncClient,
+    Client,
+    ClientMetrics,
+    InvalidArgument,
+    QuorumlogError,
+    Reject,
+    RetryLater,
+)
 from quorumlog.client.metrics import recorder_of
 from quorumlog.testing import MemoryNode
 from support.scrapes import Scrape
@@ -125,3 +133,27 @@ def test_wrong_arguments_and_a_second_object_in_a_registry_are_refused():
     registry.register(ClientMetrics())
     with pytest.raises(ValueError, match="Duplicated"):
         registry.register(ClientMetrics())
+
+
+@pytest.mark.parametrize("kind", ["group", "checkpoint"])
+async def test_work_counts_calls_and_what_is_unfinished(address, kind):
+    metrics, during = ClientMetrics(), []
+    errors = [RetryLater(delay_s=0.01), KeyError(), KeyError()]
+
+    async def handle(record):
+        if errors:
+            during.append(scraped(metrics))
+            raise errors.pop(0)
+
+    async with AsyncClient(address, metrics=metrics) as client:
+        await client.create_topic(kind)
+        await client.append_at(kind, 0, 0, [b""] * 5000)
+        async with client.consumer(kind, follow=False, **{kind: "w"}) as consumer:
+            await consumer.work(handle, max_attempts=2, retry_delay_s=0, dead_letter_topic="bad")
+    assert during[-1]("client_consumer_lag_records", topic=kind) == 5000
+    assert during[-1]("client_oldest_unfinished_age_seconds", group="w") > 0
+    found = scraped(metrics)
+    assert found("client_handler_duration_seconds_count", group="w") == 5002
+    assert found.by("cause", "client_handler_retries_total") == {"failed": 1, "not_now": 1}
+    assert found("client_handler_dead_letters_total", group="w") == 1
+    assert found("client_oldest_unfinished_age_seconds") is None

@@ -179,6 +179,7 @@ class SyncQueue(Handle, Generic[V]):
         cannot be decoded, and released when it raises another exception. A handler can also settle
         its job itself. ``sys.exit`` in a handler, or another error that is no ``Exception``, stops
         the work, and is then raised here. Each call gets a copy of the present context variables.
+        ``RetryLater`` and an outage of the cluster cost no attempt.
 
         Args:
             concurrency: the number of threads.

@@ -264,6 +264,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         A record is finished when its handler has returned, and what that has produced is
         acknowledged. By default, an exception ends the work and is raised here. The consumer then
         continues at the first unfinished record of each partition, and so does the next run.
+        Raise ``RetryLater`` if the record is not at fault, which costs no attempt.
 
         Args:
             concurrency: the number of handlers that run at once. Records with the same key in a

@@ -378,6 +378,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         cannot be decoded, and released when it raises another exception. A handler can also settle
         its job itself. ``sys.exit`` in a handler, or another error that is no ``Exception``, stops
         the work, and is then raised here. Each call gets a copy of the present context variables.
+        ``RetryLater`` and an outage of the cluster cost no attempt.
 
         Args:
             concurrency: the number of handlers that run at once.
