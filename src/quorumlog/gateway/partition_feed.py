@@ -14,6 +14,7 @@ revoked    it is about to move                         stops
 
 import asyncio
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -130,8 +131,8 @@ class PartitionFeed:
         self._reader.remove(partition.number)
 
     def accept(self, receipts: Sequence[Receipt]) -> None:
-        for partition, _, _ in receipts:
-            partition.pending -= 1
+        for partition, count in Counter([each.partition for each in receipts]).items():
+            partition.pending -= count
             if partition.state == "full":
                 self._open(partition)
 
