@@ -141,6 +141,7 @@ def _groups(client: Any, name: str) -> None:
     with client.group_consumer([name], name + "-i", start=1, instance="i") as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"b"]
     with client.queue(name, name + "-q", start=PAST) as queue:
+        queue.get(LONG_S).retry_later(delay_s=0.0)
         queue.get(LONG_S).release(delay_s=LONG_S)
         queue.get(LONG_S).reject("no")
         with pytest.raises(TimeoutError):
