@@ -36,18 +36,21 @@ class Scanner:
         self.producer, self.number = producer, 0
         self.good, self.poison = [], []
 
-    def scan(self, parcel, weight=2):
-        value = json.dumps({"number": self.number, "weight": weight}).encode()
-        self.producer.send(value, key=b"%d" % parcel, partition=parcel % PARTITIONS)
-        (self.good if weight > 0 else self.poison).append((parcel, self.number, weight * 1000))
+    def scan(self, parcels, partition):
+        records = []
+        for parcel in parcels:
+            weight = -1 if parcel == (7 * self.number + 1) % PARCELS else 2
+            value = json.dumps({"number": self.number, "weight": weight}).encode()
+            records.append((b"%d" % parcel, value))
+            (self.good if weight > 0 else self.poison).append((parcel, self.number, weight * 1000))
+        self.producer.send_many(records, partition=partition)
 
     def scan_all(self, times=1):
         """The database refuses one record of each round."""
         for _ in range(times):
-            for parcel in range(PARCELS):
-                self.scan(parcel, -1 if parcel == (7 * self.number + 1) % PARCELS else 2)
+            for partition in range(PARTITIONS):
+                self.scan(range(partition, PARCELS, PARTITIONS), partition)
             self.number += 1
-        self.producer.flush()
 
 
 class Service:
@@ -135,7 +138,7 @@ def stop_amid_a_batch(database, service, scanner):
         scanner.scan_all()
         waiters = "SELECT pid FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted"
         service.wait_for("a blocked batch", lambda: database.execute(waiters))
-        scanner.scan(PARCELS)
+        scanner.scan([PARCELS], 0)
         service.wait_for("a later record", lambda: scanner.good[-1] in service.finished())
         scanner.scan_all(3)
         database.stop()
