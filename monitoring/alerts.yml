@@ -332,7 +332,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Records of {{ $labels.topic }} were deleted before checkpoint {{ $labels.checkpoint }} has reached them."
-          description: "Run the commands that `quorumlog checkpoint list` shows, or delete the checkpoint if it is not used."
+          description: "Move it to the start of the partitions that `quorumlog checkpoint list` names, or delete it if it is not used."
 
       - alert: QuorumlogMetricsIncomplete
         expr: increase(quorumlog_scrape_failures_total[10m]) > 0

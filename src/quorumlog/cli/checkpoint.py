@@ -16,7 +16,7 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import print_json, print_line, print_table
 from quorumlog.cli.positions import parse_start
-from quorumlog.quoting import command_line, escaped
+from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -68,11 +68,6 @@ def list_checkpoints(context: CliContext, topic: str, names: tuple[str, ...]) ->
                 f"{each.name}, partition {each.partition}: {each.deleted} records were deleted "
                 f"before they were processed, the log begins at {each.start}"
             )
-            command = command_line(
-                "quorumlog checkpoint set {} {} --to earliest --partition {}",
-                *(topic, each.name, each.partition),
-            )
-            print(f"to accept the loss, stop the consumer and run `{command}`")
 
 
 async def _positions(client: "AsyncClient", topic: str) -> list[Position]:

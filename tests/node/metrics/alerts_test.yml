@@ -660,7 +660,7 @@ tests:
           - exp_labels: {job: quorumlog, checkpoint: g, topic: t, severity: warning}
             exp_annotations:
               summary: "Records of t were deleted before checkpoint g has reached them."
-              description: "Run the commands that `quorumlog checkpoint list` shows, or delete the checkpoint if it is not used."
+              description: "Move it to the start of the partitions that `quorumlog checkpoint list` names, or delete it if it is not used."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_checkpoint_deleted_records{job="quorumlog",instance="a",checkpoint="g",topic="t"}', values: 0x60}

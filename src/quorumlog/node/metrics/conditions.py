@@ -532,10 +532,12 @@ def _group_out_of_range(node: NodeFacts) -> Iterator[Finding]:
 
 def _checkpoint_out_of_range(node: NodeFacts) -> Iterator[Finding]:
     for (name, topic), _ in _above(0, node.metrics, f.CHECKPOINT_DELETED):
-        listing = command_line("quorumlog checkpoint list {} --name {}", topic, name)
+        listing = command_line("quorumlog checkpoint list {}", topic)
+        delete = command_line("quorumlog checkpoint delete {} {}", topic, name)
         yield _of_reader(
             f"records of {topic} were deleted before checkpoint {name} has reached them",
-            f"Run the commands that `{listing}` shows, or delete the checkpoint if it is not used.",
+            f"`{listing}` names the partitions. Stop the consumer, and move each with `quorumlog "
+            f"checkpoint set` and --to earliest --partition N. If it is not used, run `{delete}`.",
             node,
             name,
             topic,
