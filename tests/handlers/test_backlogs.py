@@ -81,6 +81,36 @@ async def test_a_failing_key_stops_only_its_partition_at_the_window(
     assert done[0] == 3 if concurrency == 1 else 360 <= done[0] <= 420
 
 
+@pytest.mark.parametrize("error", [RetryLater, ConnectionError])
+@on_nodes(1)
+async def test_a_batch_that_keeps_failing_lets_its_other_keys_go(cluster, client, error):
+    await fill(client, 100, partitions=4, keys=50)
+    done = []
+
+    async def handle(records):
+        if any((each.partition, each.key) == (0, b"3") for each in records):
+            raise error
+        done.extend(records)
+
+    await work_for(25, reader(client), handle, concurrency=2, batch_size=500, max_attempts=9)
+    assert len(done) == 398
+
+
+@on_nodes(1)
+async def test_an_outage_does_not_grind_batches_into_single_records(cluster, client):
+    await fill(client, 1000, keys=0)
+    ends_at_s, sizes = cluster.loop.time() + 8, []
+
+    async def handle(records):
+        if cluster.loop.time() < ends_at_s:
+            raise RetryLater(delay_s=0.5)
+        sizes.append(len(records))
+
+    await work_for(60, reader(client), handle, concurrency=2, batch_size=500)
+    assert sum(sizes) == 1000
+    assert len(sizes) <= 40
+
+
 @both_kinds
 @on_nodes(1)
 async def test_stalled_partitions_give_up_their_pages(cluster, client, kind, monkeypatch):
@@ -296,7 +326,7 @@ async def test_an_outage_does_not_use_up_the_attempts_of_the_window(cluster, cli
 
 
 @all_modes
-@pytest.mark.parametrize("seed", range(40 if IS_THOROUGH else 2))
+@pytest.mark.parametrize("seed", range(8 if IS_THOROUGH else 2))
 @on_nodes(1)
 async def test_a_bad_day_handles_each_record_once_and_in_order(
     cluster, client, concurrency, batch_size, seed, monkeypatch

@@ -18,6 +18,7 @@ from quorumlog.handlers.options import RecordOptions
 
 MIN_STREAK: Final = 32
 PROBE_S: Final = 1.0
+_PARTS: Final = 8
 
 
 @dataclass(slots=True)
@@ -182,7 +183,7 @@ class Backlog:
 
     def note_failure(self, lot: Lot, retry_at_s: float) -> None:
         if lot.due_s == -inf:
-            self._streaks.setdefault(lot.runs[0].partition, _Streak()).lots.add(lot)
+            self._join_streak(lot)
         lot.due_s = retry_at_s
 
     def repeat(self, lot: Lot) -> None:
@@ -192,6 +193,18 @@ class Backlog:
             self._delay(lot, lot.due_s)
         else:
             self.turns[lot] = None
+
+    def repeat_in_parts(self, lot: Lot) -> None:
+        """For a batch that keeps failing, so that one key does not hold up its others. The parts
+        count towards a streak, which keeps an outage from grinding it into single records."""
+        streak = self._streaks.get(lot.runs[0].partition)
+        if lot.size == 1 or (streak is not None and len(streak.lots) >= self._max_streak):
+            return self.repeat(lot)
+        first, *others = lot.by_lanes(_PARTS)
+        self.repeat(first)
+        for part in others:
+            self._join_streak(part)
+            self.repeat(part)
 
     def split(self, lot: Lot) -> None:
         """Depth first, so that an outage shows as a streak after a few calls."""
@@ -248,6 +261,9 @@ class Backlog:
         if turn not in self._delayed:
             self._delayed.add(turn)
             heappush(self._timers, (until_s, next(self._numbers), turn))
+
+    def _join_streak(self, lot: Lot) -> None:
+        self._streaks.setdefault(lot.runs[0].partition, _Streak()).lots.add(lot)
 
     def _end_streak(self, lot: Lot) -> None:
         for run in lot.runs:

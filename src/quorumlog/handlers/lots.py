@@ -77,18 +77,28 @@ class Lot:
         self._set(kept)
         removed = Lot(chosen)
         removed.attempts, removed.due_s = self.attempts, self.due_s
+        removed.postponed_at_s = self.postponed_at_s
         return removed
 
     def halves(self) -> list["Lot"]:
         """Split a failed batch. Halves without a common lane do not wait for each other."""
         self._reset_attempts()
-        lanes = list({run.lane_of(each): None for run in self.runs for each in run.offsets})
-        if len(lanes) == 1:
+        halves = self.by_lanes(2)
+        if len(halves) == 1:
             size = self.call_size
             self.pieces[-1:] = size - size // 2, size // 2
-            return [self]
-        later = set(lanes[len(lanes) // 2 :])
-        return [self, self.remove_if(lambda run, offset: run.lane_of(offset) in later)]
+        return halves
+
+    def by_lanes(self, count: int) -> list["Lot"]:
+        """Divide it into up to ``count`` lots without a common lane. It is the first of them."""
+        lanes = {run.lane_of(each): None for run in self.runs for each in run.offsets}
+        count = min(count, len(lanes))
+        numbers = {lane: index * count // len(lanes) for index, lane in enumerate(lanes)}
+
+        def remove(number: int) -> Lot:
+            return self.remove_if(lambda run, offset: numbers[run.lane_of(offset)] == number)
+
+        return [self, *map(remove, range(1, count))]
 
     def _set(self, runs: list[Run]) -> None:
         self.runs, self.size = runs, 0

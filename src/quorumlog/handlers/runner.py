@@ -410,6 +410,7 @@ class RecordRunner:
         backlog, handled_count = self._backlog, call.handled_count
         for run in call.in_window(handled_count, call.begun_count):
             self._source.window.partitions[run.partition].spent.update(run.offsets)
+        was_retry = lot.due_s > -inf
         step = _Step.CONTINUE if call.error is None else await self._judge(lot, call, call.error)
         if step is _Step.END:
             return
@@ -423,6 +424,8 @@ class RecordRunner:
             backlog.end_turn(run.partition)
         if step is _Step.SPLIT and lot.call_size > 1:
             backlog.split(lot)
+        elif lot.size and was_retry:
+            backlog.repeat_in_parts(lot)
         elif lot.size:
             backlog.repeat(lot)
 
