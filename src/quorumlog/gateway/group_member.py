@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
@@ -112,7 +113,8 @@ class GroupMember:
         if self._member.is_lost:
             raise AssignmentLost(self._member.group)
         pending: dict[Partition, list[range]] = defaultdict(list)
-        for id, receipt in self._stream.unacknowledged.items():
-            pending[receipt.partition].append(receipt.span(id))
+        receipts = self._stream.unacknowledged
+        for receipt, ids in groupby(receipts, receipts.__getitem__):
+            pending[receipt.partition] += receipt.spans(list(ids))
         partitions = self._feed.partitions.values()
         await self._member.store({each.number: each.progress(pending[each]) for each in partitions})

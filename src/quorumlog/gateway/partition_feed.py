@@ -14,10 +14,10 @@ revoked    it is about to move                         stops
 
 import asyncio
 from bisect import bisect_left
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import groupby
 from typing import Final, Literal, NamedTuple
 
 from quorumlog.api.reading.plain_records import PlainRecords
@@ -94,6 +94,12 @@ class Receipt(NamedTuple):
     def span(self, id: int) -> range:
         return self.run.span(id - self.first_id)
 
+    def spans(self, ids: Sequence[int]) -> list[range]:
+        """``ids`` are ascending, and mostly consecutive."""
+        if ids[-1] - ids[0] == len(ids) - 1:
+            return [range(self.span(ids[0]).start, self.span(ids[-1]).stop)]
+        return [self.span(id) for id in ids]
+
 
 class PartitionFeed:
     """The partitions of one member, and their reader."""
@@ -131,8 +137,9 @@ class PartitionFeed:
         self._reader.remove(partition.number)
 
     def accept(self, receipts: Sequence[Receipt]) -> None:
-        for partition, count in Counter([each.partition for each in receipts]).items():
-            partition.pending -= count
+        for receipt, equals in groupby(receipts):
+            partition = receipt.partition
+            partition.pending -= len(list(equals))
             if partition.state == "full":
                 self._open(partition)
 
