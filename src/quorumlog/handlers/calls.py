@@ -33,6 +33,7 @@ class Call:
         error: what the handler has raised for the first input that is not handled.
         is_refused: ``error`` says that the handler cannot run at all.
         committed_count: the records that a transaction of the handler has finished.
+        finished_count: those that have left the window, perhaps before the call has ended.
         handled_limit: the records from this index on are not handled, even if the handler returns.
         has_lost_strays: the records are repeated, because of a loss outside the handler's context.
         is_cut_off: one of its partitions was given up, so its error says nothing.
@@ -51,7 +52,7 @@ class Call:
         self.error: BaseException | None = None
         self.has_begun = self.is_refused = self.has_lost_strays = self.is_cut_off = False
         self.handled_limit = len(records)
-        self.committed_count = 0
+        self.committed_count = self.finished_count = 0
         self.duration_s = 0.0
         self.void_from: dict[Hashable, float] = {}
         self._source = source
@@ -61,7 +62,7 @@ class Call:
     @property
     def handled_count(self) -> int:
         returned_count = min(self.outputs.input_index * self.input_size, self.handled_limit)
-        return max(returned_count, self.committed_count)
+        return max(returned_count, self.committed_count, self.finished_count)
 
     @property
     def begun_count(self) -> int:

@@ -493,7 +493,8 @@ class RecordRunner:
         count = min(call.outputs.finished_count() * call.input_size, call.handled_limit)
         strays, watch = self._strays, call.outputs.watch
         if strays is None or watch is None or not strays.concern(watch):
-            self._finish(call, 0, count)
+            self._finish(call, call.finished_count, count)
+            call.finished_count = max(call.finished_count, count)
 
     def _finish(self, call: Call, start: int, stop: int) -> None:
         for partition, offsets, _ in call.in_window(start, stop):

@@ -72,19 +72,30 @@ class TopicSource(Source):
                 yield from self._take_from(page, max_records)
 
     def _take_from(self, page: RecordPage[Any], max_records: int) -> Iterator[Read]:
-        place, is_postponed = (page.topic, page.partition), False
-        try:
-            records = self.cursor.take_many([], max_records)
-        except UndecodableValue as error:
-            self.has_undecodable, is_postponed = True, postponement(error) is not None
-            records = [in_place_of(error)]
+        place, postponed = (page.topic, page.partition), set()
+        records: list[Any] = []
+        while len(records) < max_records:
+            try:
+                records += self.cursor.take_many([], max_records - len(records))
+            except UndecodableValue as error:
+                self.has_undecodable = True
+                records.append(in_place_of(error))
+                if postponement(error) is not None:
+                    postponed.add(records[-1].offset)
+            except BaseException:
+                if records:  # no commit may pass them
+                    page.position.returned = page.position.processed = records[0].offset
+                raise
+            else:
+                if page.held is None or self.cursor.is_stopped:
+                    break
         if records and (records := self._unfinished_among(place, records)):
             offsets = list(map(self.offset_of, records))
             size_bytes = page.size_bytes * len(records) // page.count
             part = PagePart(page.page, offsets[0], offsets[-1] + 1, *place)
             yield place, RecordChunk(offsets, size_bytes, page.codec, part), records
-            if is_postponed:  # the codec may work again when it is this record's turn
-                self.window.partitions[place].spent.update(offsets)
+            if postponed:  # the codec may work again when it is their turn
+                self.window.partitions[place].spent.update(postponed.intersection(offsets))
 
     def _unfinished_among(self, place: Any, records: list[Any]) -> list[Any]:
         return records
