@@ -32,7 +32,7 @@ _BEYOND_WINDOW: Final = 15_000
 _BATCH: Final = 500
 _BEFORE_STOP: Final = 5000
 _STUCK_PARTITIONS: Final = 32
-_STUCK_S: Final = 2.0
+_STUCK_S: Final = 5.0
 """A member is stopped if no call of its handler returns for this time."""
 _RETRIES: Final[dict[str, Any]] = {"max_attempts": 100, "retry_delay_s": 0.01, "grace_s": 1}
 
