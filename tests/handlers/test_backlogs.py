@@ -218,6 +218,43 @@ async def test_a_seek_keeps_an_earlier_record_that_waits_for_its_retry(cluster, 
     assert calls == [0, 1, 3, 99, 0, 2]
 
 
+async def fail_always(_):
+    raise ValueError
+
+
+@on_nodes(1)
+async def test_redriven_records_that_fail_again_hold_up_no_others(cluster, client):
+    await fill(client, 80, keys=0)
+    await work_for(60, reader(client), fail_always, concurrency=8, dead_letter_topic="d")
+    await client.group("g").redrive("in")
+    seen = []
+
+    async def handle(record):
+        seen.append(record.offset)
+        if len(seen) == 30:
+            await client.append_at("in", 0, 80, [b"1"])
+        raise ValueError
+
+    await work_for(3, reader(client, follow=True), handle, concurrency=2, max_attempts=9)
+    assert 80 in seen
+    await client.group("g").reset("in", "latest")
+    with pytest.raises(ValueError, match=r"record in/0@0 \(redriven\)"):
+        await work_for(3, reader(client), fail_always)
+
+
+@on_nodes(1)
+async def test_a_deleted_dead_letter_topic_is_created_again(cluster, client):
+    async def handle(record):
+        if record.offset == 2:
+            await client.delete_topic("d")
+        raise ValueError
+
+    await fill(client, 5)
+    await work_for(60, reader(client), handle, dead_letter_topic="d")
+    assert (await client.group("g").describe()).dead_letters == {"in": 3}
+    assert [each.record.offset async for each in client.group("g").dead_letters("in")] == [2, 3, 4]
+
+
 async def stop_with_a_waiting_key(client):
     async def handle(record):
         if record.key == b"3":

@@ -18,6 +18,8 @@ from quorumlog.handlers.options import RecordOptions
 
 MIN_STREAK: Final = 32
 PROBE_S: Final = 1.0
+NOT_NOW_PROBE_S: Final = 0.1
+"""Such a probe risks no attempt, and a healthy key may be behind hundreds that have to wait."""
 _PARTS: Final = 8
 
 
@@ -26,11 +28,12 @@ class _Streak:
     """The lots of a partition that have failed since its last success, and wait for their retries.
 
     Many of them mean that no key is at fault. The partition then begins one further lot in
-    ``PROBE_S``, so that an outage does not use up the attempts of its whole window.
+    ``interval_s``, so that an outage does not use up the attempts of its whole window.
     """
 
     lots: set[Lot] = field(default_factory=set)
     probe_at_s: float = -inf
+    interval_s: float = PROBE_S
 
 
 class Backlog:
@@ -154,7 +157,7 @@ class Backlog:
         if streak is None or len(streak.lots) < self._max_streak:
             return False
         if streak.probe_at_s <= now_s:
-            streak.probe_at_s = now_s + PROBE_S
+            streak.probe_at_s = now_s + streak.interval_s
             return False
         self._delay(turn, streak.probe_at_s)
         return True
@@ -263,7 +266,11 @@ class Backlog:
             heappush(self._timers, (until_s, next(self._numbers), turn))
 
     def _join_streak(self, lot: Lot) -> None:
-        self._streaks.setdefault(lot.runs[0].partition, _Streak()).lots.add(lot)
+        partition, offsets, _ = lot.runs[0]
+        if offsets[-1] >= 0:  # redriven records that fail again say nothing about the others
+            streak = self._streaks.setdefault(partition, _Streak())
+            streak.lots.add(lot)
+            streak.interval_s = PROBE_S if lot.attempts else NOT_NOW_PROBE_S
 
     def _end_streak(self, lot: Lot) -> None:
         for run in lot.runs:

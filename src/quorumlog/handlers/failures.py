@@ -33,7 +33,7 @@ class RetryLater(Exception):
 
     delay_s: float | None = None
 
-    def __init__(self, reason: object = "", *, delay_s: float | None = None) -> None:
+    def __init__(self, reason: object = "", delay_s: float | None = None) -> None:
         super().__init__(reason)
         if delay_s is not None:
             # A deadline minus the present time may be negative, which must not fail the record.

@@ -2,15 +2,21 @@
 
 from abc import abstractmethod
 from collections.abc import Collection, Iterator, Sequence
-from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from operator import attrgetter, itemgetter, methodcaller
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routing.retry import can_retry
-from quorumlog.errors import InvalidArgument, QuorumlogError, UndecodableValue, WrongContext
+from quorumlog.errors import (
+    InvalidArgument,
+    QuorumlogError,
+    UndecodableValue,
+    UnknownTopic,
+    WrongContext,
+)
 from quorumlog.handlers.failures import postponement, reason_of, span_of
 from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
 from quorumlog.protocol import job_headers as headers
@@ -141,12 +147,18 @@ class TopicSource(Source):
         if (version := chunk.version(offset)) >= 0:
             added[headers.ORIGIN_VERSION] = version
         encoded = {name: str(value).encode(errors="replace") for name, value in added.items()}
-        return stored.topic, await cast("Producer[bytes]", self._producer).send(
+        send = methodcaller(
+            "send",
             stored.value,
             key=stored.key,
             headers={**stored.headers, **encoded},
             timestamp=given_time_ms(stored),
         )
+        try:
+            return stored.topic, await send(self._producer)
+        except UnknownTopic as error:  # an operator has discarded the earlier dead letters
+            async with await self._services.dead_letter_producer(error.topic) as producer:
+                return stored.topic, await send(producer)
 
     def close(self) -> None:
         if self._producer is not None:

@@ -136,6 +136,15 @@ class GroupSource(TopicSource):
         self.runner.add(iter([(place, chunk, [record])]))
         return result
 
+    def describe(self, records: Sequence[Any]) -> str:
+        def is_redriven(record: ConsumedRecord[Any]) -> bool:
+            place = record.topic, record.partition
+            if not self._delivered.get(place):
+                return False
+            return record.offset not in self.window.partitions[place].unfinished
+
+        return super().describe(records) + " (redriven)" * any(map(is_redriven, records))
+
     def finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
         self.window.finish(partition, offsets)
         if results := self._delivered.get(partition):

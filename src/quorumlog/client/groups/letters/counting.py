@@ -23,7 +23,7 @@ from quorumlog.protocol.group_letters import (
     tally_in,
     tally_key,
 )
-from quorumlog.protocol.topic_id import first_group_of
+from quorumlog.protocol.topic_id import first_group_of, is_newer
 from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
@@ -78,9 +78,10 @@ class LetterCounter:
             self._uncounted.clear()
 
     async def _register(self) -> TopicLayout:
-        """Name the topic in the group's table, once."""
+        """Name the topic in the group's table: once, and when it was created again."""
         async with self._registering:
-            if self._layout is None:
+            present_id = self._services.readers.routes.topic_id(self._topic)
+            if self._layout is None or is_newer(present_id, self._layout.id):
                 layout = await self._services.layout(self._topic)
                 await self._find_ends(layout)
                 key = self._key(layout)
