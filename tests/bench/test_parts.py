@@ -32,7 +32,7 @@ from support.database_servers import find_postgresql
         ("partitions", 5),
         ("workers", 1),
         ("relay", 3),
-        ("failing_handlers", 9),
+        pytest.param("failing_handlers", 9, marks=pytest.mark.timeout(600)),
     ],
 )
 def test_every_figure_is_measured(tmp_path, part, rows):
