@@ -3,11 +3,13 @@
 import asyncio
 import random
 from collections import Counter, defaultdict
+from datetime import timedelta
 
 import pytest
 
 from quorumlog import JSON, RetryLater, StaleFencingToken
 from quorumlog.client.consuming import budget
+from quorumlog.eventstore import NewEvent
 from quorumlog.handlers import read_ahead
 from quorumlog.protocol.finished_ranges import FinishedRanges, decode_ranges, encode_ranges
 from support.coordinators import on_nodes
@@ -108,7 +110,7 @@ async def test_an_outage_does_not_grind_batches_into_single_records(cluster, cli
 
     await work_for(60, reader(client), handle, concurrency=2, batch_size=500)
     assert sum(sizes) == 1000
-    assert len(sizes) <= 40
+    assert len(sizes) <= 40 + 8  # a streak, and a probe for each second
 
 
 @both_kinds
@@ -216,6 +218,62 @@ async def test_a_seek_keeps_an_earlier_record_that_waits_for_its_retry(cluster, 
     consumer = reader(client)
     await work_for(60, consumer, handle, concurrency=2)
     assert calls == [0, 1, 3, 99, 0, 2]
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+@on_nodes(1)
+async def test_slow_retries_leave_time_for_other_records(cluster, client, kind):
+    await fill(client, 220, keys=0)
+    done = []
+
+    async def handle(record):
+        await asyncio.sleep(1 if record.offset < 20 else 0.01)
+        if record.offset < 20:
+            raise RetryLater(delay_s=0.1)
+        done.append(record.offset)
+
+    opened = client.queue("in", "q") if kind == "queue" else reader(client)
+    await work_for(30, opened, handle, concurrency=3)
+    assert len(done) == 200
+
+
+@on_nodes(1)
+async def test_healthy_records_are_found_if_every_batch_is_postponed(cluster, client):
+    await fill(client, 3000, keys=0)
+    done = []
+
+    async def handle(records):
+        if any(each.offset % 20 == 7 for each in records):
+            raise RetryLater(delay_s=timedelta(seconds=1))
+        done.extend(records)
+
+    await work_for(20, reader(client), handle, concurrency=4, batch_size=500)
+    assert len(done) == 2850
+
+
+@on_nodes(1)
+async def test_a_compacted_dead_letter_topic_causes_a_warning(cluster, client):
+    await fill(client, 1)
+    await client.create_topic("d", config={"cleanup": "compact"})
+    with pytest.warns(RuntimeWarning, match="only the last dead letter"):
+        await work_for(60, reader(client), fail_always, dead_letter_topic="d")
+
+
+@on_nodes(1)
+async def test_the_callbacks_of_a_subscription_can_say_not_now(cluster, client):
+    store, saved, ends_at_s = client.event_store("e"), [], cluster.loop.time() + 4
+    await store.append("s", NewEvent({}, "good"), NewEvent({}, "bad"))
+
+    def save(what, *_):
+        if cluster.loop.time() < ends_at_s:
+            raise RetryLater
+        saved.append(getattr(what, "type", what))
+
+    async def handle(event):
+        assert event.type == "good"
+
+    await work_for(8, store.subscribe(), handle, on_commit=save, on_dead_letter=save)
+    assert (saved.count("bad"), saved[-1]) == (1, 2)
 
 
 async def fail_always(_):

@@ -11,6 +11,7 @@ import os
 import random
 import sys
 from collections.abc import AsyncGenerator, Generator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -38,7 +39,7 @@ from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.errors import ConfigError, InvalidArgument, UnknownTopic
+from quorumlog.errors import ConfigError, InvalidArgument, QuorumlogError, UnknownTopic
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
@@ -851,10 +852,20 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return consumer
 
     async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
+        from quorumlog.program_warnings import warn_of_loss
+
         try:  # first, because the caller may lack the permission to create topics
             await self._leader_calls.identify(topic, self._request_timeout_s)
         except UnknownTopic:
             await self.create_topic(topic, exist_ok=True)
+        else:
+            with suppress(QuorumlogError):  # it may only be allowed to write
+                if (await self._topic_config(topic)).cleanup == "compact":
+                    warn_of_loss(
+                        f"topic {topic!r} is compacted, so it keeps only the last dead letter of "
+                        "each key: choose another `dead_letter_topic`",
+                        may_raise=False,
+                    )
         return self.producer(topic)
 
     def _consume(

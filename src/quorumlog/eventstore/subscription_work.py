@@ -14,8 +14,9 @@ from typing import Any, Final, NamedTuple
 from quorumlog.errors import Closed, TimedOut, WrongContext
 from quorumlog.eventstore.inbox import EventCursor, Inbox
 from quorumlog.eventstore.models import CaughtUp, Event
+from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S
 from quorumlog.handlers.drivers import work_in_threads
-from quorumlog.handlers.failures import span_of
+from quorumlog.handlers.failures import RetryLater, span_of
 from quorumlog.handlers.options import RecordOptions
 from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
 from quorumlog.handlers.window import Chunk
@@ -120,16 +121,21 @@ class EventSource(Source):
     async def dead_letter(
         self, chunk: Chunk, offset: int, error: BaseException, attempts: int
     ) -> None:
-        if self._options.on_dead_letter is not None:
-            await self._call_back(
-                partial(self._options.on_dead_letter, chunk.decode(offset), error)
-            )
+        while (callback := self._options.on_dead_letter) is not None:
+            try:
+                return await self._call_back(partial(callback, chunk.decode(offset), error))
+            except RetryLater as later:
+                await asyncio.sleep(later.delay_s or DEFAULT_RETRY_DELAY_S)
 
     async def commit(self, *, is_last: bool) -> None:
         position = self._inbox.held_at = self._position()
         if self._options.on_commit is not None and position != self._committed:
-            await self._call_back(partial(self._options.on_commit, position))
-            self._committed = position
+            try:
+                await self._call_back(partial(self._options.on_commit, position))
+                self._committed = position
+            except RetryLater:
+                if is_last:
+                    raise
 
     def _position(self) -> int:
         if self._unfinished:

@@ -1,7 +1,7 @@
 """Chooses the records of the next call. Without tasks or a clock.
 
-Partitions take turns with each other, and with the lots whose retry is due. A lot that waits for
-its retry keeps its lanes, but no handler.
+Partitions take turns. A lot that waits for its retry keeps its lanes, but no handler. Once due, it
+comes first, unless failed retries have lately taken more of the handlers' time than other calls.
 """
 
 from collections import OrderedDict
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from quorumlog.handlers.lanes import KeyLanes, Lanes, OneLane
 from quorumlog.handlers.lots import Lot, Run
@@ -21,6 +21,7 @@ PROBE_S: Final = 1.0
 NOT_NOW_PROBE_S: Final = 0.1
 """Such a probe risks no attempt, and a healthy key may be behind hundreds that have to wait."""
 _PARTS: Final = 8
+_SHORTEST_CALL_S: Final = 0.001
 
 
 @dataclass(slots=True)
@@ -33,6 +34,7 @@ class _Streak:
 
     lots: set[Lot] = field(default_factory=set)
     probe_at_s: float = -inf
+    split_at_s: float = -inf
     interval_s: float = PROBE_S
 
 
@@ -40,7 +42,7 @@ class Backlog:
     """The records that wait for a handler.
 
     Attributes:
-        turns: the partitions that may have a record to begin, and the lots that are due.
+        turns: the partitions that may have a record to begin.
         changed: the partitions from which records were taken. The caller empties it.
     """
 
@@ -56,6 +58,8 @@ class Backlog:
         self._streaks: dict[Hashable, _Streak] = {}
         self._lots: dict[Lot, None] = {}
         """Those that wait for another call."""
+        self._due: OrderedDict[Lot, None] = OrderedDict()
+        self._retry_debt_s = 0.0
         self._delayed: set[Hashable] = set()
         self._timers: list[tuple[float, int, Hashable]] = []
         """A heap of the times at which those in ``_delayed`` get their turns."""
@@ -96,29 +100,31 @@ class Backlog:
         while timers and timers[0][0] <= now_s:
             due = heappop(timers)[2]
             self._delayed.remove(due)
-            turns[due] = None
-        # A retry does not come before records that are taken already, which could starve.
-        retries = []
+            if isinstance(due, Lot):
+                self._due[due] = None
+            else:
+                turns[due] = None
+        if self._due and not self._retry_debt_s and (lot := self._take_due(now_s)):
+            return lot
         while turns and self._next_size < size:
-            turn, _ = turns.popitem(last=False)
-            if not isinstance(turn, Lot):
-                self._fill(turn, size - self._next_size, now_s)
-            elif self._is_next_due(wait_s, now_s):
-                retries.append(turn)
-            elif self._may_repeat(turn, now_s):
-                del self._lots[turn]
-                return turn
-        for lot in reversed(retries):
-            self._give_first_turn(lot)
-        if self._next_size >= size or self._is_next_due(wait_s, now_s):
+            self._fill(turns.popitem(last=False)[0], size - self._next_size, now_s)
+        if self._next_size >= size or (self._next and self._waiting_since_s + wait_s <= now_s):
             self._waiting_since_s = self._added_s if turns else inf
             return self._end_filling()
+        if self._due and (lot := self._take_due(now_s)):
+            self._retry_debt_s = 0.0
+            return lot
         if not self._next:
             self._waiting_since_s = inf
         return min(self._waiting_since_s + wait_s, timers[0][0] if timers else inf)
 
-    def _is_next_due(self, wait_s: float, now_s: float) -> bool:
-        return bool(self._next) and self._waiting_since_s + wait_s <= now_s
+    def _take_due(self, now_s: float) -> Lot | None:
+        while self._due:
+            lot, _ = self._due.popitem(last=False)
+            if self._may_repeat(lot, now_s):
+                del self._lots[lot]
+                return lot
+        return None
 
     def _fill(self, partition: Hashable, wanted: int, now_s: float) -> None:
         lanes = self._lanes.get(partition)
@@ -164,6 +170,12 @@ class Backlog:
 
     # -- after a call --------------------------------------------------------------------------
 
+    def note_call(self, duration_s: float, *, is_failed_retry: bool) -> None:
+        if is_failed_retry:
+            self._retry_debt_s += max(duration_s, _SHORTEST_CALL_S)
+        elif self._retry_debt_s:
+            self._retry_debt_s = max(self._retry_debt_s - max(duration_s, _SHORTEST_CALL_S), 0.0)
+
     def advance(self, lot: Lot, done_count: int, *, is_success: bool) -> None:
         """The first records of ``lot`` are handled, or else they are dead letters."""
         if self._streaks:
@@ -178,7 +190,7 @@ class Backlog:
         """Let its records wait like others. Their partitions have not used their turns."""
         for run in reversed(lot.runs):
             self._lanes[run.partition].put_back(run)
-            self._give_first_turn(run.partition)
+            _put_first(self.turns, run.partition)
 
     def end_turn(self, partition: Hashable) -> None:
         if partition in self.turns:
@@ -195,15 +207,19 @@ class Backlog:
         if lot.due_s > -inf:
             self._delay(lot, lot.due_s)
         else:
-            self.turns[lot] = None
+            self._due[lot] = None
 
-    def repeat_in_parts(self, lot: Lot) -> None:
-        """For a batch that keeps failing, so that one key does not hold up its others. The parts
-        count towards a streak, which keeps an outage from grinding it into single records."""
+    def repeat_in_parts(self, lot: Lot, now_s: float) -> None:
+        """For a batch that keeps failing, so that one key does not hold up its others. In a long
+        streak only a probe is split off, or an outage would grind it into single records."""
         streak = self._streaks.get(lot.runs[0].partition)
-        if lot.size == 1 or (streak is not None and len(streak.lots) >= self._max_streak):
-            return self.repeat(lot)
-        first, *others = lot.by_lanes(_PARTS)
+        if streak is None or len(streak.lots) < self._max_streak:
+            first, *others = lot.by_lanes(_PARTS)
+        elif streak.split_at_s <= now_s and lot.size > 1:
+            streak.split_at_s = now_s + PROBE_S
+            first, *others = lot.by_lanes(2, part_lanes=1)
+        else:
+            first, others = lot, []
         self.repeat(first)
         for part in others:
             self._join_streak(part)
@@ -214,7 +230,7 @@ class Backlog:
         self._end_streak(lot)
         for half in reversed(lot.halves()):
             self._lots[half] = None
-            self._give_first_turn(half)
+            _put_first(self._due, half)
 
     def trim(self, lot: Lot, starts: Mapping[Hashable, float]) -> None:
         """Drop its records from these offsets on."""
@@ -232,7 +248,8 @@ class Backlog:
         elif resumed := [each for each in partitions if each in self._paused]:
             self._paused.difference_update(resumed)
             due = [each for each in self._lots if each not in self._delayed]
-            self.turns.update(dict.fromkeys([*due, *resumed]))
+            self._due.update(dict.fromkeys(due))
+            self.turns.update(dict.fromkeys(resumed))
 
     def discard(self, starts: Mapping[Hashable, float]) -> None:
         """Drop the waiting records from these offsets on."""
@@ -256,10 +273,6 @@ class Backlog:
             self.turns.pop(partition, None)
             self._streaks.pop(partition, None)
 
-    def _give_first_turn(self, turn: Hashable) -> None:
-        self.turns[turn] = None
-        self.turns.move_to_end(turn, last=False)
-
     def _delay(self, turn: Hashable, until_s: float) -> None:
         if turn not in self._delayed:
             self._delayed.add(turn)
@@ -276,3 +289,8 @@ class Backlog:
         for run in lot.runs:
             if run.partition in self._streaks:
                 self._streaks[run.partition].lots.discard(lot)
+
+
+def _put_first(turns: OrderedDict[Any, None], turn: Hashable) -> None:
+    turns[turn] = None
+    turns.move_to_end(turn, last=False)

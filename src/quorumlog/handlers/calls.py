@@ -80,7 +80,8 @@ class Call:
 
     def in_window(self, start: int, stop: int) -> list[Run]:
         """The records between two indexes, without the void ones."""
-        runs = part_of(self.runs, start, stop)
+        is_all = start == 0 and stop >= len(self.records)
+        runs = self.runs if is_all else part_of(self.runs, start, stop)
         if not self.void_from:
             return runs
         lot = Lot(runs)

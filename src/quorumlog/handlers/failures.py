@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from typing import Final
 
 from quorumlog.errors import (
@@ -33,8 +34,10 @@ class RetryLater(Exception):
 
     delay_s: float | None = None
 
-    def __init__(self, reason: object = "", delay_s: float | None = None) -> None:
+    def __init__(self, reason: object = "", delay_s: float | timedelta | None = None) -> None:
         super().__init__(reason)
+        if isinstance(delay_s, timedelta):
+            delay_s = delay_s.total_seconds()
         if delay_s is not None:
             # A deadline minus the present time may be negative, which must not fail the record.
             is_over = (real_number(delay_s) or 0) < 0

@@ -43,16 +43,22 @@ class Lot:
 
     __slots__ = ("attempts", "due_s", "pieces", "postponed_at_s", "runs", "size")
 
+    runs: list[Run]
+    size: int
+
     def __init__(self, runs: list[Run]) -> None:
         self.pieces: list[int] = []
+        self.attempts, self.postponed_at_s, self.due_s = 0, inf, -inf
         self._set(runs)
-        self._reset_attempts()
 
     @property
     def call_size(self) -> int:
         return min(self.pieces[-1], self.size) if self.pieces else self.size
 
     def remove_first(self, count: int) -> list[Run]:
+        if count == self.size:
+            removed, self.runs, self.size = self.runs, [], 0
+            return removed
         removed = part_of(self.runs, 0, count)
         self._set(part_of(self.runs, count, self.size))
         if count:
@@ -89,11 +95,15 @@ class Lot:
             self.pieces[-1:] = size - size // 2, size // 2
         return halves
 
-    def by_lanes(self, count: int) -> list["Lot"]:
-        """Divide it into up to ``count`` lots without a common lane. It is the first of them."""
+    def by_lanes(self, count: int, part_lanes: int | None = None) -> list["Lot"]:
+        """Divide it into up to ``count`` lots without a common lane. It is the first of them. The
+        others have ``part_lanes`` each, or else equal shares."""
         lanes = {run.lane_of(each): None for run in self.runs for each in run.offsets}
         count = min(count, len(lanes))
-        numbers = {lane: index * count // len(lanes) for index, lane in enumerate(lanes)}
+        share = part_lanes or len(lanes) / count
+        numbers = {
+            lane: count - 1 - int(index // share) for index, lane in enumerate(reversed(lanes))
+        }
 
         def remove(number: int) -> Lot:
             return self.remove_if(lambda run, offset: numbers[run.lane_of(offset)] == number)

@@ -77,13 +77,14 @@ class ReadAhead:
                     chunk.keep_only(own.unfinished)
 
     def _has_enough(self, partition: Hashable) -> bool:
+        if self._backlog.fresh_count(partition) >= self._wanted:
+            return True
         window = self._window
         if (own := window.partitions.get(partition)) is None:
             return False
         count = len(window.partitions)
         return (
-            self._backlog.fresh_count(partition) >= self._wanted
-            or own.record_count >= WINDOW_RECORDS + self._in_calls
+            own.record_count >= WINDOW_RECORDS + self._in_calls
             or own.size_bytes * count >= window.size_bytes >= SHARED_BYTES
             or len(own.unfinished) * count
             >= window.unfinished_count

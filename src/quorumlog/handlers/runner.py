@@ -70,6 +70,8 @@ class RecordRunner:
         """``invoke`` runs a call. ``can_cancel``: its cancellation ends the handler."""
         self._source = source
         self._id = object()
+        self._now_s = source.now_s
+        """The clock of the event loop, once it runs."""
         self._invoke = invoke
         self._options = options
         self._stop = stop
@@ -103,6 +105,7 @@ class RecordRunner:
         KeyboardInterrupt would end the event loop here.
         """
         source = self._source
+        self._now_s = asyncio.get_running_loop().time
         self._reports.begin()
         self.beside_reading(self._read())
         committing = self._start(self._commit_at_intervals())
@@ -137,9 +140,9 @@ class RecordRunner:
 
         if self._can_cancel or self._options.concurrency > 1 or has_returned():
             return self._options.grace_s
-        deadline_s = _now_s() + self._options.grace_s
+        deadline_s = self._now_s() + self._options.grace_s
         await self._until(has_returned, None)
-        return max(deadline_s - _now_s(), _LATE_OUTPUTS_S)
+        return max(deadline_s - self._now_s(), _LATE_OUTPUTS_S)
 
     def end(self, error: BaseException | None = None) -> None:
         """Begin only the records that fill gaps, and then end the work."""
@@ -154,7 +157,7 @@ class RecordRunner:
         The position of each partition is then its first unfinished record."""
         chosen = set(partitions)
         filling_s = self._gaps.filling_s(grace_s)
-        filled_at_s = _now_s() + filling_s
+        filled_at_s = self._now_s() + filling_s
 
         def have_calls_ended() -> bool:
             return not any(self._has_records(call, chosen) for call in self._calls)
@@ -252,7 +255,7 @@ class RecordRunner:
             await self._until(self._is_idle if self._is_at_end else self._has_room, _CHECK_S)
 
     def add(self, reads: Iterator[Read]) -> None:
-        source, now_s = self._source, _now_s()
+        source, now_s = self._source, self._now_s()
         for partition, chunk, records in reads:
             source.window.add(partition, chunk, records)
             if not (self._ending.is_set() or partition in self._releasing):
@@ -326,7 +329,7 @@ class RecordRunner:
 
     def _begin_calls(self) -> float:
         """Returns when to try again."""
-        options, now_s = self._options, _now_s()
+        options, now_s = self._options, self._now_s()
         can_grow = not (self._is_ending() or self._is_at_end or self._releasing)
         if self._source.is_lost:
             return inf
@@ -343,7 +346,7 @@ class RecordRunner:
         return inf
 
     async def _serve(self, lot: Lot, call: Call) -> None:
-        began_s = _now_s()
+        began_s = self._now_s()
         current_outputs.set(call.outputs)
         call.error = self._source.decoding_error(call.records[0])
         if call.error is None:
@@ -351,27 +354,37 @@ class RecordRunner:
             self._watch_strays(call)
             await self._invoke(call)
         call.outputs.is_open = False
-        call.outputs.discard_current()
-        call.duration_s = _now_s() - began_s
+        call.duration_s = self._now_s() - began_s
+        is_failed_retry = call.error is not None and lot.due_s > -inf
+        self._backlog.note_call(call.duration_s, is_failed_retry=is_failed_retry)
         self._gaps.note_call(call.duration_s)
         self._reports.called(call)
-        self._notify()
-        may_go_on = call.handled_count <= call.committed_count or await self._wait_for_strays(call)
         self._end_watch(call)
+        has_outputs = not call.outputs.is_empty
+        may_go_on = not has_outputs or await self._note_outputs(call)
+        call.outputs.watch = None
         count = call.handled_count
         if self._options.concurrency == 1:
             self._slice_records = 2 * count + 1
-        if (confirmed_count := call.outputs.finished_count() * call.input_size) < count:
-            for run in call.in_window(max(confirmed_count, call.committed_count), count):
-                self._source.window.partitions[run.partition].unconfirmed.update(run.offsets)
         if count:
             self._backlog.advance(lot, count, is_success=True)
         if (lot.size or call.error is not None) and may_go_on:
             await self._settle_rest(lot, call)
         self._free_handlers += 1
         self._dispatch()
+        if has_outputs:
+            await self._wait_for_outputs(call)
+
+    async def _note_outputs(self, call: Call) -> bool:
+        """Before the lanes of a call go on. Returns False if a loss has ended the work."""
+        call.outputs.discard_current()
         self._notify()
-        await self._wait_for_outputs(call)
+        if call.handled_count > call.committed_count and not await self._wait_for_strays(call):
+            return False
+        confirmed_count = max(call.outputs.finished_count() * call.input_size, call.committed_count)
+        for run in call.in_window(confirmed_count, call.handled_count):
+            self._source.window.partitions[run.partition].unconfirmed.update(run.offsets)
+        return True
 
     async def _wait_for_outputs(self, call: Call) -> None:
         if (loss := await call.outputs.first_loss()) is not None:
@@ -410,6 +423,7 @@ class RecordRunner:
         backlog, handled_count = self._backlog, call.handled_count
         for run in call.in_window(handled_count, call.begun_count):
             self._source.window.partitions[run.partition].spent.update(run.offsets)
+        self._notify()
         was_retry = lot.due_s > -inf
         step = _Step.CONTINUE if call.error is None else await self._judge(lot, call, call.error)
         if step is _Step.END:
@@ -425,7 +439,7 @@ class RecordRunner:
         if step is _Step.SPLIT and lot.call_size > 1:
             backlog.split(lot)
         elif lot.size and was_retry:
-            backlog.repeat_in_parts(lot)
+            backlog.repeat_in_parts(lot, self._now_s())
         elif lot.size:
             backlog.repeat(lot)
 
@@ -461,7 +475,7 @@ class RecordRunner:
             return _Step.SPLIT
         if not is_retried:
             return await self._dead_letter(lot, call, error)
-        now_s = _now_s()
+        now_s = self._now_s()
         lot.postponed_at_s = min(lot.postponed_at_s, now_s) if blame is Blame.NOT_NOW else inf
         delay_s = self._policy.delay_s(judgement, lot.attempts, now_s - lot.postponed_at_s)
         self._backlog.note_failure(lot, now_s + delay_s)
@@ -582,7 +596,3 @@ class RecordRunner:
                         await changed.wait()
         finally:
             self._waiters.remove(changed)
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()

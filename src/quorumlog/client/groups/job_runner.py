@@ -35,7 +35,7 @@ from quorumlog.client.shutdown import Shutdown
 from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.handlers.failures import is_personal, name_input, reason_of, unwrapped
 from quorumlog.handlers.options import HANDLER
-from quorumlog.handlers.policy import Blame, FailurePolicy, PostponedLog
+from quorumlog.handlers.policy import Blame, FailurePolicy, Judgement, PostponedLog
 from quorumlog.handlers.timeouts import late_message
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger, text_of
@@ -46,6 +46,7 @@ _log = get_logger(__name__)
 
 DEFAULT_GRACE_S: Final = 25.0
 """Less than the 30 s after which Kubernetes kills a container."""
+_MAX_SPREAD_S: Final = 60.0
 
 
 class JobRunner(Generic[J]):
@@ -83,6 +84,7 @@ class JobRunner(Generic[J]):
         self._policy = policy
         self._options = policy.options
         self._postponed = PostponedLog(policy.options)
+        self._spread_until_s = -inf
         self._postponed_at_s = inf
         """The first "not now" since the last success. The cluster does not count those of a job."""
         self._context = copy_context()
@@ -226,9 +228,7 @@ class JobRunner(Generic[J]):
             if judgement.ends_work:
                 return GIVEN_BACK
             self._postponed.note(where, raised)
-            now_s = self._loop.time()
-            self._postponed_at_s = min(self._postponed_at_s, now_s)
-            return postponed(self._policy.delay_s(judgement, 0, now_s - self._postponed_at_s))
+            return postponed(self._not_now_s(judgement, duration_s))
         describe = self._options.describe
         _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
         if self._is_cutting_off():
@@ -236,6 +236,16 @@ class JobRunner(Generic[J]):
         if judgement.blame is Blame.REJECTED:
             return rejected(str(error))
         return released(self._policy.delay_s(judgement, job.attempt, 0), self._reason(job, error))
+
+    def _not_now_s(self, judgement: Judgement, duration_s: float) -> float:
+        """A queue delivers its oldest jobs first. So postponed ones are spread out, until they take
+        only half of the handlers' time."""
+        options, now_s = self._options, self._loop.time()
+        self._postponed_at_s = min(self._postponed_at_s, now_s)
+        spread_s = max(self._spread_until_s - now_s, 0) + 2 * duration_s / options.concurrency
+        spread_s = min(spread_s, options.max_retry_delay_s, _MAX_SPREAD_S)
+        self._spread_until_s = now_s + spread_s
+        return max(self._policy.delay_s(judgement, 0, now_s - self._postponed_at_s), spread_s)
 
     def _reason(self, job: J, error: BaseException) -> str:
         if (limit_s := self._options.timeout_s) is not None and text_of(error) == late_message(
