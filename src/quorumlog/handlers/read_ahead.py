@@ -42,7 +42,8 @@ class ReadAhead:
         return has_few and window.size_bytes < MAX_BYTES
 
     def read_size(self) -> int:
-        return READ_RECORDS // min(len(self._window.partitions) or 1, _MAX_READ_PARTS)
+        share = READ_RECORDS // min(len(self._window.partitions) or 1, _MAX_READ_PARTS)
+        return max(share, min(self._wanted, READ_RECORDS))
 
     def note_read(self, partition: Hashable) -> None:
         if self._has_enough(partition):
