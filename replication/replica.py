@@ -16,6 +16,7 @@ from quorumlog.errors import (
     Corrupt,
     DiskFull,
     InvalidArgument,
+    InvariantViolation,
     LogFenced,
     NotLeader,
     OutcomeUnknown,
@@ -33,7 +34,12 @@ from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.batch_memory import BatchMemory
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.generations import Admission, admission_of, first_index_in
-from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_from_outdated, is_outdated
+from quorumlog.replication.catch_up.outdated import (
+    OutdatedReplica,
+    cannot_continue,
+    is_from_outdated,
+    is_outdated,
+)
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (
@@ -576,7 +582,14 @@ class Replica:
                 core.unquiesce(now, self._timers.last_contact_at(core.leader_id))
             core.receive(sender, message, now)
         except Exception as error:
-            self._fence(error)
+            if (
+                isinstance(error, InvariantViolation)
+                and isinstance(message, AppendRequest)
+                and cannot_continue(core, self.log, message)
+            ):
+                self._fence_as_outdated(sender)
+            else:
+                self._fence(error)
             return
         self.driver.schedule_drain()
 
@@ -598,8 +611,7 @@ class Replica:
     def _is_of_another_history(self, sender: NodeId, request: AppendRequest) -> bool:
         """See :mod:`~quorumlog.replication.catch_up.outdated`. Fences an outdated replica."""
         if is_outdated(self.core, self.log, sender, request):
-            self._fence(OutdatedReplica(sender))
-            self._set_aside(self)
+            self._fence_as_outdated(sender)
             return True
         if not is_from_outdated(self.core, self.log, sender, request):
             return False
@@ -609,6 +621,10 @@ class Replica:
         if self.core.role is Role.LEADER:
             self.unquiesce(None)  # so that its requests reach the sender
         return True
+
+    def _fence_as_outdated(self, leader: NodeId) -> None:
+        self._fence(OutdatedReplica(leader))
+        self._set_aside(self)
 
     def provoke(self, peers: Iterable[NodeId]) -> None:
         """Ask ``peers`` for a pre-vote, which changes nothing but unquiesces their leader."""

@@ -4,7 +4,7 @@ Such a replica elects itself and commits batches alone, in the place of those th
 committed since. Raft cannot reconcile the two logs. So the other replicas ignore it, and it gives
 up its log as soon as their leader reaches it.
 
-Both rules need two commits that contradict each other, or a leader beside an only voter. No message
+Each rule needs two logs that contradict each other, or a leader beside an only voter. No message
 of a correct group shows either, however late it is.
 """
 
@@ -46,6 +46,23 @@ def is_outdated(core: RaftCore, log: RaftLog, sender: NodeId, request: AppendReq
         or index > log.last_index
         or (index >= log.start_index and log.term_at(index) > request.term)
     )
+
+
+def cannot_continue(core: RaftCore, log: RaftLog, request: AppendRequest) -> bool:
+    """Whether this replica has failed to append the batches of ``request`` because it is outdated.
+
+    After a restart it no longer knows which term it has led. If it has led that term twice, the
+    terms of both logs match, and only the offset or the time of the next batch shows the conflict.
+    """
+    if not core.is_only_voter:
+        return False
+    for batch in request.batches:
+        header = batch.header
+        if header.index <= log.next_index < header.next_index:
+            # A gap of the leader's compaction may begin before the end of this log.
+            is_misplaced = header.index == log.next_index and header.base_offset != log.end_offset
+            return is_misplaced or header.timestamp_ms < log.last_timestamp_ms
+    return False
 
 
 def is_from_outdated(core: RaftCore, log: RaftLog, sender: NodeId, request: AppendRequest) -> bool:

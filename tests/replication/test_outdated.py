@@ -105,6 +105,50 @@ async def test_a_replica_that_steps_down_before_the_leader_reaches_it_is_fenced_
     await cluster.close()
 
 
+@pytest.mark.parametrize("writes", [1, 4, 9], ids=["shorter", "as long", "longer"])
+@simulated
+async def test_a_replica_that_has_led_a_term_twice_is_recognised_after_a_restart(writes):
+    """The leader reaches it before it elects itself, and the terms of both logs match."""
+    cluster = Cluster(3)
+    first, *others = cluster.nodes
+    alone, files = Members((first,)), Directory(cluster.disks[first], "groups")
+    await cluster.open_node(first, members=alone)
+    await (await cluster.leader()).propose(draft(b"early"))
+    cluster.power_cut(first)
+    old = await files.read()
+    await cluster.open_node(first, members=alone)
+    for node in others:
+        await cluster.open_node(node, members=Members(()))
+    leader = await cluster.leader()
+    await leader.propose(draft(b"right"))
+    for members in (Members((first,), tuple(others)), Members(tuple(cluster.nodes))):
+        await leader.change_members(members)
+        await asyncio.sleep(1)
+    cluster.power_cut(first)
+    cluster.wire.cut.add(first)
+    await files.replace(TOP, old)
+    await cluster.open_node(first, members=alone)
+    await asyncio.sleep(3)
+    for _ in range(writes):
+        await cluster.replicas[first].propose(draft(b"wrong"))
+    cluster.power_cut(first)
+
+    cluster.wire.cut.clear()
+    await cluster.open_node(first, members=alone)
+    outdated = cluster.replicas[first]
+    await asyncio.sleep(10)
+    assert outdated.core.led_term is None
+    assert isinstance(outdated.failure, OutdatedReplica)
+    kept = part_of(await files.read(), f"{GROUP}.damaged-1")
+    assert sum((data or b"").count(b"wrong") for data in kept.values()) == writes
+    cluster.power_cut(first)
+    await cluster.open_node(first, members=alone)
+    await asyncio.sleep(10)
+    expected = [bytes(draft(each).body) for each in (b"early", b"right")]
+    assert [values_of(each) for each in cluster.replicas.values()] == [expected] * 3
+    await cluster.close()
+
+
 def test_an_only_voter_follows_a_removed_member_that_it_has_elected():
     core, log = make_leader(members=Members((ME,)))
     core.receive(A, vote_request(2, 1, 1, force=True), 1.0)
