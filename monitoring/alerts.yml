@@ -318,6 +318,14 @@ groups:
           summary: "Queue {{ $labels.group }} has too many unfinished records of {{ $labels.topic }}, and later ones wait."
           description: "See `quorumlog queue describe`, and the limits of queues."
 
+      - alert: QuorumlogUnreviewedLoss
+        expr: max by (job, topic) (quorumlog_topic_loss_guard) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss guard of {{ $labels.topic }} refuses locks, fenced writes and transactions across partitions."
+          description: "Follow the plan of the recovery, and then turn the guard off with the command in `quorumlog cluster status`."
+
       - alert: QuorumlogGroupOutOfRange
         expr: max by (job, group, topic) (quorumlog_group_deleted_records) > 0
         for: 5m

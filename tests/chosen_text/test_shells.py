@@ -63,6 +63,7 @@ ADVICE = {
     "CheckpointLags": lambda text: action_for(families.CHECKPOINT_LAG_SECONDS, text, "-orders"),
     "DeadLetters": lambda text: action_for(families.DEAD_LETTERS, text, "-orders"),
     "DeadLetters of a topic": lambda text: action_for(families.DEAD_LETTERS, "-work", text + "."),
+    "UnreviewedLoss": lambda text: action_for(families.LOSS_GUARD, text + "."),
     "QueueBlocked": lambda text: action_for(families.BLOCKED, text, "orders"),
     "TransactionOpenTooLong": open_transactions._action,
     "unknown topic": lambda text: str(UnknownTopic(text)),

@@ -633,6 +633,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_topic_loss_guard{job="quorumlog",instance="a",topic="t"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogUnreviewedLoss
+        exp_alerts:
+          - exp_labels: {job: quorumlog, topic: t, severity: warning}
+            exp_annotations:
+              summary: "The loss guard of t refuses locks, fenced writes and transactions across partitions."
+              description: "Follow the plan of the recovery, and then turn the guard off with the command in `quorumlog cluster status`."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_cluster_topics{job="quorumlog",instance="a"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogUnreviewedLoss
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_group_deleted_records{job="quorumlog",instance="a",group="g",topic="t"}', values: 1x60}
     alert_rule_test:
       - eval_time: 30m

@@ -515,3 +515,13 @@ async def test_a_removed_node_is_neither_listed_nor_counted_as_failed(tmp_path):
         assert (sorted(each.name for each in status.nodes), status.others) == (list("abc"), ())
         found = await scrape(nodes[0])
         assert (found("gossip_members", state="failed"), found("cluster_nodes")) == (0, 3)
+
+
+async def test_a_loss_guard_is_a_problem_until_it_is_turned_off(node, client):
+    await client.create_topic("quorumlog-locks", config={"table": True, "loss_guard": True})
+    [problem] = await expect(client, "UnreviewedLoss")
+    assert problem.topic == "quorumlog-locks"
+    assert "`quorumlog topic alter quorumlog-locks --loss-guard off`" in problem.action
+    assert (await scrape(node))("topic_loss_guard") == 1
+    await client.alter_topic("quorumlog-locks", config={"loss_guard": False})
+    await expect(client)

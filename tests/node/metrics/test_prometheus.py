@@ -190,6 +190,7 @@ async def test_every_query_has_data_from_a_real_cluster(tmp_path, monkeypatch):
 
         await client.permissions.create_token("shop")
         await leave_erasure_stuck(client)
+        await client.create_topic("guarded", config={"loss_guard": True})
         await leave_transaction_open(client, nodes)
         backup = "cluster", "backup", str(tmp_path / "backups")
         await asyncio.to_thread(succeed, [nodes[0].address], *backup)

@@ -502,7 +502,7 @@ def _expires(end_s: float, now_s: float) -> str:
     return f"{'expires' if end_s > now_s else 'has expired'} at {at}"
 
 
-# -- backups -----------------------------------------------------------------------------------
+# -- backups and recoveries --------------------------------------------------------------------
 
 
 def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
@@ -513,6 +513,20 @@ def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
             "See the output of `quorumlog cluster backup`, and check that it still runs.",
             of_node=False,
         )
+
+
+def _unreviewed_loss(node: NodeFacts) -> Iterator[Finding]:
+    for (topic,) in node.metrics.series(f.LOSS_GUARD):
+        message = (
+            f"the loss guard of {topic} refuses locks, fenced writes and transactions across "
+            "partitions, because a recovery may have lost records"
+        )
+        turn_off = command_line("quorumlog topic alter {} --loss-guard off", topic)
+        action = (
+            "Follow the plan of the recovery: stop earlier lock holders and fenced writers, reset "
+            f"groups, and resend lost outputs with a plain producer. Then run `{turn_off}`."
+        )
+        yield _of_reader(message, action, node, "", topic)
 
 
 # -- readers -----------------------------------------------------------------------------------
@@ -618,7 +632,7 @@ def _above(limit: float, metrics: History, family: Family) -> list[tuple[Labels,
 
 
 def _of_reader(message: str, action: str, node: NodeFacts, group: str, topic: str) -> Finding:
-    """Return a finding about a consumer group, queue or checkpoint. For the series ``OTHER``, the
+    """Return a finding about a topic, or a reader of it. For the series ``OTHER``, the
     advice is how to learn the names."""
     if topic == OTHER:
         action = f"Raise metrics_max_names on {node.name} to see the names."
@@ -652,6 +666,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),
     "TokensExpire": ("warning", _tokens_expire),
     "BackupTooOld": ("warning", _backup_too_old),
+    "UnreviewedLoss": ("warning", _unreviewed_loss),
     "GroupOutOfRange": ("warning", _group_out_of_range),
     "CheckpointOutOfRange": ("warning", _checkpoint_out_of_range),
     "GroupLags": ("warning", _group_lags),

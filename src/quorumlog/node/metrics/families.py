@@ -163,6 +163,11 @@ METADATA_COMMIT_INDEX = _gauge(
 CLUSTER_NODES = _gauge("quorumlog_cluster_nodes", "Nodes of the cluster, without removed ones.")
 CLUSTER_TOPICS = _gauge("quorumlog_cluster_topics", "Topics and tables of the cluster.")
 CLUSTER_PARTITIONS = _gauge("quorumlog_cluster_partitions", "Partitions of the cluster.")
+LOSS_GUARD = _gauge(
+    "quorumlog_topic_loss_guard",
+    "1 while the loss guard of the topic or table is on. Missing otherwise.",
+    "topic",
+)
 BACKUP_AGE = _gauge(
     "quorumlog_backup_age_seconds",
     "Age of the newest backup of `quorumlog cluster backup`. Missing before the first one.",

@@ -37,7 +37,7 @@ from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
 from quorumlog.replication.readiness import KEY_INDEX, LOG, TABLE
-from quorumlog.runtime.metrics import Histogram, RequestMetrics, Samples
+from quorumlog.runtime.metrics import OTHER, Histogram, RequestMetrics, Samples
 from quorumlog.runtime.scheduler import scheduler_of_loop
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.status.backlogs import backlogs_at
@@ -227,6 +227,9 @@ class NodeMetrics:
         samples.set(f.CLUSTER_NODES, count_machines(self._controller.metadata.nodes()))
         samples.set(f.CLUSTER_TOPICS, len(topics))
         samples.set(f.CLUSTER_PARTITIONS, sum(len(topic.partitions) for topic in topics))
+        guarded = sorted(topic.name for topic in topics if topic.config.loss_guard)
+        for number, name in enumerate(guarded):
+            samples.set(f.LOSS_GUARD, 1, name if number < self._max_names else OTHER)
         if (backup := self._controller.metadata.last_backup) is not None:
             samples.set(f.BACKUP_AGE, max(self._clock.wall_ms() - backup.time_ms, 0) / 1000)
             if backup.max_age_s:

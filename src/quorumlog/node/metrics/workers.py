@@ -22,7 +22,7 @@ OF_THE_NODE: Final = frozenset(
     {
         *(f.NODE_INFO, f.READY, f.DISK_SIZE, f.DISK_FREE, f.HTTP_RESPONSES, f.HTTP_CONNECTIONS),
         *(f.CLUSTER_NODES, f.CLUSTER_TOPICS, f.CLUSTER_PARTITIONS, f.BACKUP_AGE, f.BACKUP_MAX_AGE),
-        *(f.TOKENS, f.EXPIRING_TOKENS, f.TOKEN_EXPIRY, f.QUOTA_LIMIT),
+        *(f.TOKENS, f.EXPIRING_TOKENS, f.TOKEN_EXPIRY, f.QUOTA_LIMIT, f.LOSS_GUARD),
     }
 )
 """These are the same for all workers. They come from worker 0, and have no label ``worker``."""
