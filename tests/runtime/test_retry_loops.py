@@ -11,10 +11,9 @@ DECISIONS = {"can_retry", "can_join_again", "is_transient", "retryable"}
 
 NOT_RETRIED = {
     # They pass the error to a caller or to a function that decides.
-    "src/quorumlog/broker/leader_relay.py",
     "src/quorumlog/partition/produce_queues.py",
     "src/quorumlog/client/consuming/reader.py",
-    "src/quorumlog/client/routing/leader_calls.py",
+    "src/quorumlog/protocol/leader_search.py",
     "src/quorumlog/kafka/appending.py",
     "src/quorumlog/kafka/requests/fetch.py",
     "src/quorumlog/kafka/unanswered.py",

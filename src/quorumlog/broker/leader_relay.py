@@ -35,6 +35,7 @@ from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.leader_search import LeaderSearch
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait, elected_leaders
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Tasks
@@ -43,9 +44,7 @@ from quorumlog.types import VersionedRecord
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
 
-_PAUSE_S: Final = 0.05
-_MAX_HINTS: Final = 3
-"""Maximum number of ``NotLeader`` errors in a row that are followed without a pause."""
+_SHORTEST_ATTEMPT_S: Final = 0.05
 
 _MAX_OWN_PRODUCERS: Final = 1000
 _LAST_NUMBER: Final = (1 << 32) - 2
@@ -104,6 +103,67 @@ class _WatchedPeers:
             address, "GetMetadata", request, QUICK_TIMEOUT_S
         )
         return found
+
+
+@dataclass(eq=False)
+class _Forwarding(LeaderSearch[T]):
+    """One request. Without a hint, this node and the ``others`` with a replica take turns."""
+
+    watch: LeaderWatch
+    partition: Partition
+    others: Sequence[str]
+    locally: Callable[[], Awaitable[T]]
+    remotely: Callable[[str, float], Awaitable[T]]
+    held_s: float
+    doubt: Doubt | None
+
+    def __post_init__(self) -> None:
+        self._now_s = asyncio.get_running_loop().time
+        self._deadline_s = self._now_s() + RETRY_BUDGET_S + self.held_s
+        self._turns = cycle((_THIS_NODE, *sorted(self.others, key=self.watch.is_silent)))
+        self._wait: Wait | None = None
+
+    def left_s(self) -> float:
+        return self._deadline_s - self._now_s()
+
+    async def choose(self, hint: str | None) -> str:
+        # A node without a replica keeps naming the preferred leader, even a silent one.
+        if hint is None or (self.failed_address == _THIS_NODE and self.watch.is_silent(hint)):
+            return next(self._turns)
+        if self._wait is not None and self._wait.successor and hint not in self.others:
+            return _THIS_NODE  # it leads now, or knows the new replica
+        return hint
+
+    def wait_at(self, address: str) -> Wait:
+        self._wait = Wait(self.watch if address else None, address, self.partition, self.held_s)
+        return self._wait
+
+    async def attempt(self, address: str) -> T:
+        """A slow leader gets no retry. The watch moves the call if another node leads."""
+        limit_s = max(self.left_s(), _SHORTEST_ATTEMPT_S)
+        try:
+            async with asyncio.timeout(limit_s):
+                return await (self.remotely(address, limit_s) if address else self.locally())
+        except TimeoutError:
+            raise OutcomeUnknown("the partition has not responded") from None
+
+    async def check_retry(self, address: str, error: QuorumlogError) -> None:
+        if self.doubt is not None:
+            self.doubt.note(error)
+        if not (error.retryable or isinstance(error, OutcomeUnknown | LogFenced)):
+            raise self._verdict(error)
+
+    def final_error(self, failure: QuorumlogError) -> QuorumlogError:
+        if isinstance(failure, OutcomeUnknown | NotLeader) or type(failure) is Unavailable:
+            topic, number = self.partition
+            failure = Unavailable(
+                f"partition {topic}/{number} has not responded within {RETRY_BUDGET_S:g} s: "
+                f"{failure}"
+            )
+        return self._verdict(failure)
+
+    def _verdict(self, error: QuorumlogError) -> QuorumlogError:
+        return (self.doubt or Doubt()).verdict(error)
 
 
 class LeaderRelay:
@@ -323,53 +383,9 @@ class LeaderRelay:
         This follows ``NotLeader`` errors that name the leader. If none does, or if that node does
         not respond, all replicas are tried in turn. A write needs a ``doubt``.
         """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + RETRY_BUDGET_S + held_s
-        others = sorted(self._other_replicas(topic, partition, topic_id), key=self._watch.is_silent)
-        # None means this node, which is tried first.
-        turns = cycle((None, *others))
-        address = next(turns)
-        # The last node that gave no answer. Others may still name it as the leader.
-        silent: str | None = None
-        hints = 0
-        is_write, doubt = doubt is not None, doubt or Doubt()
-        while True:
-            # A slow leader gets no retry. The watch moves the call if another node leads.
-            limit_s = max(deadline_s - loop.time(), _PAUSE_S)
-            wait = Wait(
-                self._watch if address else None, address or _THIS_NODE, (topic, partition), held_s
-            )
-            try:
-                async with asyncio.timeout(limit_s), wait:
-                    return await (remotely(address, limit_s) if address else locally())
-            except TimeoutError:
-                failure: QuorumlogError = OutcomeUnknown("the partition has not responded")
-            except QuorumlogError as error:
-                failure = error
-            if is_write:
-                doubt.note(failure)
-            if not _can_retry(failure):
-                raise doubt.verdict(failure)
-            hint = failure.leader if isinstance(failure, NotLeader) else None
-            # A node without a replica keeps naming the preferred leader, even a silent one.
-            if hint and address is None and self._watch.is_silent(hint):
-                hint = None
-            if wait.successor in others:
-                hint = wait.successor
-            elif wait.successor:
-                turns = cycle((None, *others))  # this node leads now, or knows the new replica
-            has_no_answer = isinstance(failure, OutcomeUnknown) or type(failure) is Unavailable
-            if has_no_answer:
-                silent = address
-            if hint and hint not in (address, silent) and hints < _MAX_HINTS:
-                address, hints = hint, hints + 1
-                continue
-            if loop.time() + _PAUSE_S >= deadline_s:
-                if not has_no_answer and not isinstance(failure, NotLeader):
-                    raise doubt.verdict(failure)
-                raise doubt.verdict(_unanswered(topic, partition, failure)) from failure
-            await asyncio.sleep(_PAUSE_S)
-            address, hints = next(turns), 0
+        others = self._other_replicas(topic, partition, topic_id)
+        place = topic, partition
+        return await _Forwarding(self._watch, place, others, locally, remotely, held_s, doubt).run()
 
     def _other_replicas(self, topic: str, partition: int, topic_id: TopicId) -> list[str]:
         metadata = self._broker.metadata
@@ -401,17 +417,6 @@ class LeaderRelay:
 def _with_producer(draft: Draft, producer: _Producer) -> Draft:
     producer.request_number += 1
     return replace(draft, producer_id=producer.id, producer_epoch=producer.request_number)
-
-
-def _can_retry(error: QuorumlogError) -> bool:
-    """Whether the request may succeed later or at another node."""
-    return error.retryable or isinstance(error, OutcomeUnknown | LogFenced)
-
-
-def _unanswered(topic: str, partition: int, error: QuorumlogError) -> Unavailable:
-    return Unavailable(
-        f"partition {topic}/{partition} has not responded within {RETRY_BUDGET_S:g} s: {error}"
-    )
 
 
 def _batch_message(draft: Draft, fencing_token: int) -> pb.Batch:

@@ -220,3 +220,18 @@ def test_no_command_and_no_earlier_release_takes_the_backup_for_complete(tmp_pat
     assert run([*restore, str(tmp_path / "first")]) == 1
     assert json.loads(capsys.readouterr().out)["complete"] is False
     assert run([*restore, str(tmp_path / "second"), "--allow-missing"]) == 0
+
+
+@pytest.mark.parametrize("is_metadata", [False, True])
+@at_a_site
+async def test_a_read_leaves_a_silent_leader(site, is_metadata):
+    await with_topics(site, "n1", "n2", "n3")
+    calls, loop = ClusterCalls(site.client, 30), asyncio.get_running_loop()
+    await calls.describe()
+    group = 0 if is_metadata else calls.metadata.partition("clicks", 0).group
+    await calls.read(group, 0, False)
+    leader, began_s = site.cluster.leader(group), loop.time()
+    leader.pause()
+    await calls.read(group, 0, False)
+    assert loop.time() - began_s < 3
+    leader.resume()

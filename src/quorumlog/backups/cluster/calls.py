@@ -14,7 +14,9 @@ bucket.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final, TypeVar
 
 from google.protobuf.message import Message
@@ -25,7 +27,6 @@ from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
 from quorumlog.errors import (
     NodeTooOld,
     NotFound,
-    NotLeader,
     QuorumlogError,
     StorageError,
     Unavailable,
@@ -35,6 +36,8 @@ from quorumlog.metadata.model import PartitionInfo
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.protocol.leader_search import LeaderSearch
+from quorumlog.protocol.leader_watch import Wait
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -69,6 +72,7 @@ class ClusterCalls:
         self.time_ms = 0
         self.is_encrypted = False
         self._nodes = client._nodes
+        self._routes = client._routes
         self._timeout_s = timeout_s
         self._leaders: dict[RaftGroupId, str] = {}
 
@@ -98,6 +102,7 @@ class ClusterCalls:
         self.time_ms = description.time_ms
         self.is_encrypted |= description.encrypted
         self._nodes.learn({node.id: node.address for node in self.metadata.nodes()})
+        self._routes.watch_if_useful()
 
     async def read(
         self, group: RaftGroupId, index: int, state: bool, *, is_once: bool = False
@@ -119,7 +124,13 @@ class ClusterCalls:
         request.state = state
         name = name_of(self.metadata, group)
         address, response = await self._at_one_of(
-            addresses, "ReadLog", request, pb.ReadLogResponse, name, is_once=is_once
+            addresses,
+            "ReadLog",
+            request,
+            pb.ReadLogResponse,
+            name,
+            is_once=is_once,
+            wait_at=self._at_leader_of(group),
         )
         self._leaders[group] = address
         self.is_encrypted |= response.encrypted
@@ -288,56 +299,103 @@ class ClusterCalls:
         what: str,
         *,
         is_once: bool = False,
+        wait_at: Callable[[str], Wait] | None = None,
     ) -> tuple[str, MessageT]:
-        """Send a request to one address after the other, and return the first that answers with its
-        response.
-
-        If no node answers, it loads the metadata again and begins another round, until
-        ``timeout_s`` has passed. A node whose release lacks the call is an error only if no other
-        node answers in that round.
+        """Return the first of ``addresses`` that answers, with its response.
 
         Args:
             addresses: is called for each round, because replicas may have moved.
             what: names the subject of the request in errors.
             is_once: make only one round.
+            wait_at: None: an attempt stays at a silent node until its time limit.
         """
-        loop = asyncio.get_running_loop()
-        backoff = Backoff(0.05, 1.0)
-        limit_s = 0.0
-        deadline_s = loop.time() + self._timeout_s
-        failure: QuorumlogError = Unavailable("none of its nodes is in the cluster")
-        while True:
-            limit_s += _FIRST_ATTEMPT_S
-            # The loop below adds the leaders that the nodes name to this list.
-            candidates = list(dict.fromkeys(addresses()))
-            too_old: list[NodeTooOld] = []
-            for address in candidates:
-                try:
-                    call = self._nodes.call_once(
-                        address, BACKUPS_SERVICE + method, request, kind, limit_s
-                    )
-                    return address, await call
-                except NodeTooOld as error:
-                    too_old.append(error)
-                except QuorumlogError as error:
-                    if not is_transient(error):
-                        raise
-                    failure = error
-                    if (
-                        isinstance(error, NotLeader)
-                        and error.leader
-                        and error.leader not in candidates
-                    ):
-                        candidates.append(error.leader)
-            if too_old:
-                raise too_old[0]
-            if is_once:
-                raise Unavailable(f"{what} is not available: {failure}") from failure
-            if loop.time() >= deadline_s:
-                unavailable = Unavailable(f"{what} is not available: {failure}")
-                raise gave_up(unavailable, self._timeout_s) from failure
-            await asyncio.sleep(backoff.next_s())
+
+        async def send(address: str, limit_s: float) -> MessageT:
+            path = BACKUPS_SERVICE + method
+            return await self._nodes.call_once(address, path, request, kind, limit_s)
+
+        def in_order() -> list[str]:
+            return sorted(dict.fromkeys(addresses()), key=self._nodes.is_silent)
+
+        wait_at = wait_at or partial(self._nodes.at_any, stays=True)
+        timeout_s = None if is_once else self._timeout_s
+        return await _Rounds(in_order, self.describe, wait_at, send, what, timeout_s).run()
+
+    def _at_leader_of(self, group: RaftGroupId) -> Callable[[str], Wait]:
+        if (partition := self.metadata.group(group)) is None:
+            return self._at_any()  # the watch knows only the leaders of topics
+        place = self.metadata.topic_of(group).name, partition.partition
+        return partial(self._nodes.at_leader, partition=place)
+
+    def _at_any(self) -> Callable[[str], Wait]:
+        """Leave a silent node only at first, because it may just be slow."""
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + _FIRST_ATTEMPT_S / 2
+        return lambda address: self._nodes.at_any(address, stays=now_s() > until_s)
+
+
+@dataclass(eq=False)
+class _Rounds(LeaderSearch[tuple[str, MessageT]]):
+    """A request that each round sends to all its nodes, with new metadata from the second on.
+
+    A node whose release lacks the call is an error only if no other node answers in that round.
+
+    Attributes:
+        timeout_s: None: there is only one round.
+    """
+
+    addresses: Callable[[], list[str]]
+    describe: Callable[[], Awaitable[None]]
+    new_wait: Callable[[str], Wait]
+    send: Callable[[str, float], Awaitable[MessageT]]
+    what: str
+    timeout_s: float | None
+
+    def __post_init__(self) -> None:
+        self.backoff_s = 0.05, 1.0  # each round loads the whole metadata
+        self._now_s = asyncio.get_running_loop().time
+        self._deadline_s = self._now_s() + (inf if self.timeout_s is None else self.timeout_s)
+        self._untried: list[str] | None = self.addresses()
+        self._limit_s = _FIRST_ATTEMPT_S
+        self._too_old: NodeTooOld | None = None
+
+    def left_s(self) -> float:
+        return self._deadline_s - self._now_s()
+
+    async def choose(self, hint: str | None) -> str | None:
+        if self._untried is None:
             await self.describe()
+            self._untried = self.addresses()
+            self._limit_s += _FIRST_ATTEMPT_S
+        address = hint or next(iter(self._untried), None)
+        self._untried = [each for each in self._untried if each != address]
+        return address
+
+    def wait_at(self, address: str) -> Wait:
+        return self.new_wait(address)
+
+    async def attempt(self, address: str) -> tuple[str, MessageT]:
+        return address, await self.send(address, self._limit_s)
+
+    async def check_retry(self, address: str, error: QuorumlogError) -> None:
+        if isinstance(error, NodeTooOld):
+            self._too_old = self._too_old or error
+        elif not is_transient(error):
+            raise error
+
+    def has_untried(self) -> bool:
+        return bool(self._untried)
+
+    def end_round(self, failure: QuorumlogError) -> None:
+        self._untried = None
+        if self._too_old is not None:
+            raise self._too_old
+        if self.timeout_s is None:
+            raise self.final_error(failure) from failure
+
+    def final_error(self, failure: QuorumlogError) -> QuorumlogError:
+        error = Unavailable(f"{self.what} is not available: {failure}")
+        return error if self.timeout_s is None else gave_up(error, self.timeout_s)
 
 
 def is_transient(error: QuorumlogError) -> bool:

@@ -27,7 +27,7 @@ from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.codec import Codec
@@ -45,6 +45,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.log.format.page import pages_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff

@@ -20,8 +20,7 @@ from quorumlog.client.producing.callbacks import DueCallbacks
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
-from quorumlog.client.routing.outages import Outages
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry
+from quorumlog.client.routing.retry import Outages, can_retry
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
@@ -39,6 +38,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import had_no_effect
+from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from

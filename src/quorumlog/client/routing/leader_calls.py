@@ -1,7 +1,7 @@
 """Unary calls that only the leader of a partition serves.
 
-A call makes *attempts* until one succeeds, an error is final, or its time is over. Each attempt
-goes to the leader that ``Routes`` has cached, and each failure corrects that cache.
+A call makes *attempts* by the rules of ``protocol/leader_search.py``. Each goes to the leader that
+``Routes`` has cached, and each failure corrects that cache.
 
 A write also has a *doubt* (``protocol/doubt.py``). It notes that a failed attempt may have taken
 effect, so that the call does not report a definite failure afterwards.
@@ -22,30 +22,27 @@ import random
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog.client.routing.call_windows import Slot, is_overload
-from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes, attempt_limit_s
-from quorumlog.client.routing.retry import BACKOFF_S, OVERLOAD_BACKOFF_S, can_retry, gave_up
+from quorumlog.client.routing.call_windows import Slot
+from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
+from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import (
     NodeTooOld,
     NotFound,
-    NotLeader,
-    OutcomeUnknown,
-    Overloaded,
     QuorumlogError,
     TopicRecreated,
-    Unavailable,
     UnknownGroup,
     UnknownTopic,
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
+from quorumlog.protocol.leader_search import BACKOFF_S, LeaderSearch
+from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
@@ -63,16 +60,17 @@ RENEWALS: Final = object()
 """The lane of the calls that renew leases. They wait behind no others, here or at the node."""
 
 
-@dataclass(slots=True, eq=False)
-class _Call(Generic[MessageT]):
-    """The arguments of :meth:`LeaderCalls.call`, and what its attempts have found so far.
+@dataclass(eq=False)
+class _Call(LeaderSearch[MessageT]):
+    """The arguments of :meth:`LeaderCalls.call`, and its attempts.
 
     Attributes:
         spent_s: the time of an attempt in the calling thread, which no ``LoopClock`` has measured.
-        failed_address: the node of the last attempt, if another one may do better.
-        failure: the error to report if there is no time for another attempt.
     """
 
+    calls: "LeaderCalls"
+    nodes: Nodes
+    routes: Routes
     topic: str
     partition: int
     method: str
@@ -86,16 +84,109 @@ class _Call(Generic[MessageT]):
     lane: Hashable
     spent_s: float = 0.0
     failures: int = 0
-    failed_address: str | None = None
-    failure: QuorumlogError | None = None
 
+    async def attempt_directly(self) -> MessageT | None:
+        """Make the first attempt in the calling thread, if the leader is known. Returns None if
+        the event loop has to continue the call."""
+        address = self.routes.ready_leader(self.topic, self.partition, self.topic_id)
+        if address is None or (self.doubt is not None and self.doubt.exists):
+            return None
+        start_s = client_time_s()
+        limit_s = self._limit_s(address, self.timeout_s)
+        try:
+            return await self._send(address, limit_s)
+        except QuorumlogError as error:
+            # Any time beyond the limit is time for which the program was suspended.
+            self.spent_s = min(client_time_s() - start_s, limit_s)
+            await enter_loop()
+            await self.note_failure(address, error)
+            self.failure = error
+            return None
 
-def _says_less(error: QuorumlogError, limit_s: float, earlier: QuorumlogError) -> bool:
-    """Whether ``error`` only says that the last attempt of a call, which had little time, got no
-    response, while a node has named a cause before. That error must leave the outcome open too."""
-    is_silence = isinstance(error, OutcomeUnknown) and not error.is_answer
-    is_cause = type(earlier) is Unavailable and earlier.is_answer and not earlier.is_definite
-    return is_silence and is_cause and limit_s < FIRST_ATTEMPT_TIMEOUT_S / 2
+    async def run_in_turn(self, rng: random.Random) -> MessageT:
+        self.nodes.affinity.check_loop(asyncio.get_running_loop())
+        with self.nodes.clock as clock:
+            self._start_s = clock.time() - self.spent_s
+            kind = self.topic, self.partition, self.method, self.lane
+            windows, wait_s = self.nodes.call_windows, self.timeout_s - self.held_s
+            self._slot = Slot(windows, kind, wait_s, self.held_s > 0, self.request.ByteSize)
+            async with self._slot:
+                return await self.run(rng)
+
+    def left_s(self) -> float:
+        return self._start_s + self.nodes.retry_budget_s(self.timeout_s) - self.nodes.clock.time()
+
+    def _remaining_s(self) -> float:
+        """Until the timeout, which a first attempt gets even if no node has ever responded."""
+        return self._start_s + self.timeout_s - self.nodes.clock.time()
+
+    async def choose(self, hint: str | None) -> str | None:
+        """The cache has the hint already."""
+        if self.doubt is not None and self.doubt.exists:
+            # A new topic of this name knows nothing of the earlier attempts.
+            self.topic_id = TopicId(self.doubt.topic_id)
+        try:
+            address = await self.routes.leader(
+                self.topic, self.partition, self.failed_address, self.topic_id
+            )
+        except QuorumlogError as error:
+            if not can_retry(error):
+                raise
+            self.failure = error
+            return None
+        # An attempt without time would only hide the last error.
+        return None if self.failure is not None and self._remaining_s() <= 0 else address
+
+    def wait_at(self, address: str) -> Wait:
+        return self.nodes.at_leader(address, (self.topic, self.partition), self.held_s)
+
+    async def attempt(self, address: str) -> MessageT:
+        if self.lane is RENEWALS:
+            return await self._send(address, self._limit_s(address, self._remaining_s()))
+        async with Slot(self.nodes.node_windows, address, self._remaining_s(), self.held_s > 0):
+            return await self._send(address, self._limit_s(address, self._remaining_s()))
+
+    def _limit_s(self, address: str, remaining_s: float) -> float:
+        """A slow leader gets all the time, because a retry would only add to its work. The watch
+        moves the call if another node leads, and keepalives end a dead connection.
+
+        A renewal cannot wait for those. And a proxy may pass a single call to a node that hangs.
+        """
+        if self.lane is RENEWALS or self.nodes.is_relayed(address):
+            return attempt_limit_s(self.failures, remaining_s, self.held_s)
+        return max(remaining_s, 0.001)
+
+    async def _send(self, address: str, limit_s: float) -> MessageT:
+        """Send the request once, with the id of the topic that it is meant for."""
+        request, doubt = self.request, self.doubt
+        expected_id = self.topic_id or self.routes.topic_id(self.topic)
+        request.topic_id = expected_id
+        send = partial(
+            self.nodes.call_once, address, self.method, request, self.response_type, limit_s
+        )
+        if doubt is not None:
+            doubt.topic_id = expected_id
+        # Such a request names its attempt, so that a leader can rule out a late earlier one.
+        if doubt is not None and hasattr(request, "attempt"):
+            response = await self.calls._epochs.attempt(request, self.partition, doubt, send)
+        else:
+            response = await send()
+        self.routes.was_used(self.topic, expected_id)
+        return response
+
+    async def check_retry(self, address: str, error: QuorumlogError) -> None:
+        if self.doubt is not None:
+            self.doubt.note(error)
+        await self.calls.note_failure(self.topic, self.partition, address, error, self.topic_id)
+        self.failures += 1
+        if self.repetition is not None:
+            self.request, self.held_s = self.repetition, 0.0
+
+    def end_round(self, failure: QuorumlogError) -> None:
+        self._slot.note_failure(failure)
+
+    def final_error(self, failure: QuorumlogError) -> QuorumlogError:
+        return self.nodes.unserved(self.topic, self.partition, failure, self.timeout_s)
 
 
 class LeaderCalls:
@@ -143,6 +234,9 @@ class LeaderCalls:
                 names the partition.
         """
         call = _Call(
+            self,
+            self._nodes,
+            self._routes,
             topic,
             partition,
             method,
@@ -158,17 +252,11 @@ class LeaderCalls:
         self._nodes.outages.begin(call, held_s)
         try:
             if not is_in_loop():
-                response = await self._attempt_directly(call)
+                response = await call.attempt_directly()
                 if response is not None:
                     return response
                 await enter_loop()
-            self._nodes.affinity.check_loop(asyncio.get_running_loop())
-            with self._nodes.clock as clock:
-                start_s = clock.time() - call.spent_s
-                kind = topic, partition, method, lane
-                windows, wait_s = self._nodes.call_windows, timeout_s - held_s
-                async with Slot(windows, kind, wait_s, held_s > 0, request.ByteSize) as slot:
-                    return await self._call(clock, call, start_s, slot)
+            return await call.run_in_turn(self._rng)
         finally:
             self._nodes.outages.end(call)
 
@@ -194,131 +282,6 @@ class LeaderCalls:
                 topic_id=topic_id,
                 doubt=doubt,
             )
-
-    async def _attempt_directly(self, call: _Call[MessageT]) -> MessageT | None:
-        """Make the first attempt in the calling thread, if the leader is known. Returns None if
-        the event loop has to continue the call."""
-        address = self._routes.ready_leader(call.topic, call.partition, call.topic_id)
-        if address is None or (call.doubt is not None and call.doubt.exists):
-            return None
-        start_s = client_time_s()
-        limit_s = self._attempt_limit_s(call, address, call.timeout_s)
-        try:
-            return await self._attempt(call, address, limit_s)
-        except QuorumlogError as error:
-            # Any time beyond the limit is time for which the program was suspended.
-            call.spent_s = min(client_time_s() - start_s, limit_s)
-            await enter_loop()
-            await self._note_attempt(call, address, error)
-            call.failure = error
-            return None
-
-    async def _call(
-        self, clock: LoopClock, call: _Call[MessageT], start_s: float, slot: Slot
-    ) -> MessageT:
-        deadline_s = start_s + call.timeout_s
-        backoffs: dict[tuple[float, float], Backoff] = {}
-        followed: str | None = None
-        refused_by: str | None = None
-        while True:
-            if call.doubt is not None and call.doubt.exists:
-                # A new topic of this name knows nothing of the earlier attempts.
-                call.topic_id = TopicId(call.doubt.topic_id)
-            avoid = call.failed_address
-            began_s = clock.time()
-            try:
-                address = await self._routes.leader(
-                    call.topic, call.partition, avoid, call.topic_id
-                )
-                if call.failure is not None and clock.time() >= deadline_s:
-                    raise call.failure  # an attempt without time would only hide this error
-            except QuorumlogError as error:
-                if not can_retry(error):
-                    raise
-                call.failure = error
-            else:
-                limit_s = self._attempt_limit_s(call, address, deadline_s - clock.time())
-                try:
-                    return await self._attempt_in_turn(call, address, limit_s, deadline_s)
-                except QuorumlogError as error:
-                    await self._note_attempt(call, address, error)
-                    hint = error.leader if isinstance(error, NotLeader) else None
-                    # A new hint is followed without a pause. Any other gets the pause, because
-                    # until their election, all followers name the leader that has failed.
-                    if hint not in (None, address, avoid, followed):
-                        followed = hint
-                        continue
-                    # A follower that points back to the leader must not hide what that has said.
-                    points_back = hint is not None and hint == refused_by
-                    if call.failure is None or not (
-                        points_back or _says_less(error, limit_s, call.failure)
-                    ):
-                        call.failure = error
-                        is_refusal = type(error) is Unavailable and error.is_answer
-                        refused_by = address if is_refusal else None
-            slot.note_failure(call.failure)
-            # With less time than a refusal took, the next attempt would end in doubt.
-            needed_s = clock.time() - began_s if isinstance(call.failure, Overloaded) else 0.0
-            delays_s = OVERLOAD_BACKOFF_S if is_overload(call.failure) else BACKOFF_S
-            delay_s = backoffs.setdefault(delays_s, Backoff(*delays_s, self._rng)).next_s()
-            budget_s = self._nodes.retry_budget_s(call.timeout_s)
-            if clock.time() + delay_s + needed_s >= start_s + budget_s:
-                final = self._nodes.unserved(
-                    call.topic, call.partition, call.failure, call.timeout_s
-                )
-                raise final from call.failure
-            await asyncio.sleep(delay_s)
-
-    def _attempt_limit_s(self, call: _Call[Any], address: str, remaining_s: float) -> float:
-        """A slow leader gets all the time, because a retry would only add to its work. The watch
-        moves the call if another node leads, and keepalives end a dead connection.
-
-        A renewal cannot wait for those. And a proxy may pass a single call to a node that hangs.
-        """
-        if call.lane is RENEWALS or self._nodes.is_relayed(address):
-            return attempt_limit_s(call.failures, remaining_s, call.held_s)
-        return max(remaining_s, 0.001)
-
-    async def _attempt_in_turn(
-        self, call: _Call[MessageT], address: str, limit_s: float, deadline_s: float
-    ) -> MessageT:
-        nodes = self._nodes
-        async with nodes.at_leader(address, (call.topic, call.partition), call.held_s):
-            if call.lane is RENEWALS:
-                return await self._attempt(call, address, limit_s)
-            left_s = deadline_s - nodes.clock.time()
-            async with Slot(nodes.node_windows, address, left_s, call.held_s > 0):
-                limit_s = max(min(limit_s, deadline_s - nodes.clock.time()), 0.001)
-                return await self._attempt(call, address, limit_s)
-
-    async def _attempt(self, call: _Call[MessageT], address: str, limit_s: float) -> MessageT:
-        """Send the request once, with the id of the topic that it is meant for."""
-        request = call.request
-        doubt = call.doubt
-        expected_id = call.topic_id or self._routes.topic_id(call.topic)
-        request.topic_id = expected_id
-        send = partial(
-            self._nodes.call_once, address, call.method, request, call.response_type, limit_s
-        )
-        if doubt is not None:
-            doubt.topic_id = expected_id
-        # Such a request names its attempt, so that a leader can rule out a late earlier one.
-        if doubt is not None and hasattr(request, "attempt"):
-            response = await self._epochs.attempt(request, call.partition, doubt, send)
-        else:
-            response = await send()
-        self._routes.was_used(call.topic, expected_id)
-        return response
-
-    async def _note_attempt(self, call: _Call[Any], address: str, error: QuorumlogError) -> None:
-        """Prepare ``call`` for the attempt after a failed one. Raises as :meth:`note_failure`."""
-        if call.doubt is not None:
-            call.doubt.note(error)
-        await self.note_failure(call.topic, call.partition, address, error, call.topic_id)
-        call.failures += 1
-        call.failed_address = None if is_overload(error) else address
-        if call.repetition is not None:
-            call.request, call.held_s = call.repetition, 0.0
 
     def known_leader(self, topic: str, partition: int) -> str | None:
         """Return the address to which a call would go first, or None if that is not known."""

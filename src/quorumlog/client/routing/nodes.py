@@ -13,8 +13,7 @@ from google.protobuf.message import Message
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.outages import Outages
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
+from quorumlog.client.routing.retry import Outages, can_retry, gave_up, naming
 from quorumlog.client.transport import (
     AddressedConnector,
     Connection,
@@ -36,6 +35,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.advice import Error, advise_locally
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.leader_search import BACKOFF_S
 from quorumlog.protocol.leader_watch import LeaderWatch, Partition, Wait
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff

@@ -119,7 +119,7 @@ class Routes:
         self.keeps_event_times = False
         """Whether the cluster is known to have feature level 0.3."""
         self._has_warned_of_times = False
-        self._watch_if_useful()
+        self.watch_if_useful()
 
     async def identify(self, topic: str) -> TopicLayout:
         """Return the layout of the topic with this name, from the cache if possible.
@@ -259,7 +259,7 @@ class Routes:
 
     # ------------------------------------------------------------------------ WatchedCluster
 
-    def _watch_if_useful(self) -> None:
+    def watch_if_useful(self) -> None:
         if self._nodes.watch is None and len(self._nodes.addresses) > 1:
             self._nodes.watch = LeaderWatch(self, self._tasks)
 
@@ -471,7 +471,7 @@ class Routes:
         # Gossip remembers removed nodes for some time. They must not count for the majority.
         members = (node for node in metadata.nodes if node.standing != "removed")
         self._nodes.learn({node.id: node.address for node in members})
-        self._watch_if_useful()
+        self.watch_if_useful()
         self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
         self._learn_cluster(metadata)
         return metadata
