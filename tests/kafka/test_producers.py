@@ -135,6 +135,18 @@ async def test_a_refused_batch_does_not_overtake_an_earlier_one_refused_later(kn
 
 
 @simulated
+async def test_a_batch_of_an_unknown_producer_waits_for_its_turn_if_its_sequence_wraps_to_0():
+    last = 2**31 - 1
+    async with leading() as (brokers, wire):
+        await brokers.lead("t", "b")
+        assert await codes_of(wire, last) == [NOT_LEADER]
+        await brokers.lead("t", "a")
+        assert await codes_of(wire, 0) == [TRY_AGAIN]
+        assert await codes_of(wire, last, 0) == [Code.NONE] * 2
+        assert await stored(wire) == [last, 0]
+
+
+@simulated
 async def test_a_batch_does_not_overtake_one_that_came_before_its_topic():
     async with Brokers("a") as brokers, session_of(brokers) as wire:
         assert await codes_of(wire, 0) == [Code.UNKNOWN_TOPIC_OR_PARTITION]

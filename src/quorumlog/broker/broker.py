@@ -283,20 +283,25 @@ class Broker:
         self, topic: str, partition: int, draft: Draft
     ) -> "asyncio.Future[ProduceAck]":
         """As :meth:`produce`, with Kafka's rules for sequence numbers: they wrap around, and a
-        producer that the partition does not know can begin at any of them. Raises LookupNeeded
-        instead of waiting for a key index."""
+        producer that the partition does not know can begin at any of them. One whose last batches
+        are lost continues behind them. Raises LookupNeeded instead of waiting for a key index."""
         led = self.led(topic, partition)
         next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
         # A batch of an unknown producer, or the next one of a known producer, is no repetition.
         if next_sequence is None or next_sequence == draft.sequence != 0:
             return self._append_records(led, draft, 0)
         sequence = unwrapped(draft.sequence, next_sequence)
+        if sequence > next_sequence and led.may_follow_loss(
+            draft.producer_id, draft.producer_epoch, draft.sequence
+        ):
+            return self._append_records(led, replace(draft, sequence=sequence), 0)
         return self._produce(led, replace(draft, sequence=sequence), 0)
 
     def produce_in_transaction(
         self, topic: str, partition: int, draft: Draft, confirmation: Confirmation | None = None
     ) -> "asyncio.Future[ProduceAck]":
-        """As :meth:`produce_for_kafka`, for a batch with the flag TRANSACTIONAL.
+        """As :meth:`produce_for_kafka`, for a batch with the flag TRANSACTIONAL. It does not
+        continue behind lost batches, because its transaction would commit without them.
 
         The first batch of a transaction needs a ``confirmation`` (``partition/transactions.py``).
         Also raises as :meth:`check_takes_transactions` and ``Transactions.admit``.

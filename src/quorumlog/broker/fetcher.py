@@ -33,6 +33,7 @@ from quorumlog.partition.uploaded import (
     aborted_of,
     end_for,
     is_full,
+    lowest_position_of,
     stable_offset_of,
     start_of,
     timestamp_of,
@@ -50,7 +51,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.types import RaftGroupId
+from quorumlog.types import LOSS_STEP, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.key_index.search import Search
@@ -104,6 +105,8 @@ class Fetcher:
         search: "Search | None" = None,
     ) -> Fetch:
         start, end = self._range_around(replica, offset, isolation)
+        if offset < start and max_bytes:
+            return _deleted_loss(offset, start, end, wanted)
         if hold is not None and max_bytes and offset < end and not replica.log.is_near_end(offset):
             if offset < replica.log.start_offset:
                 hold.set_apart("bucket")  # which may hang
@@ -158,6 +161,8 @@ class Fetcher:
         """
         replica, machine = led.replica, led.machine
         start, end = self._range_around(replica, offset, isolation)
+        if offset < start and max_bytes:
+            return _deleted_loss(offset, start, end)
         is_uploaded = machine.catalog is not None and offset < replica.log.start_offset
         if offset >= end or not max_bytes or is_uploaded:
             return Fetch(b"", offset, start, end)
@@ -190,14 +195,18 @@ class Fetcher:
         elif isinstance(start, Latest):
             offset = end
         elif isinstance(start, At):
-            if not first <= start.offset <= led.replica.high_watermark.value:
+            if (
+                not lowest_position_of(led.replica)
+                <= start.offset
+                <= led.replica.high_watermark.value
+            ):
                 raise OffsetOutOfRange(start.offset, first, end)
             offset = start.offset
         else:
             offset = min(
                 await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
             )
-        is_uploaded = offset < min(led.replica.log.start_offset, end)
+        is_uploaded = first <= offset < min(led.replica.log.start_offset, end)
         appended_by_ms = await timestamp_of(led.replica, offset) if is_uploaded else None
         may_have_holes = not is_full(led.replica, range(first, end))
         lost = tuple(led.machine.client_state.lost_offsets)
@@ -246,7 +255,7 @@ class Fetcher:
         end = stable_offset_of(replica) if isolation is _STABLE else committed
         if offset < start and not self._uploaded(replica).is_known:
             raise NotLeader("this node's replica of the partition is catching up")
-        if not start <= offset <= committed:
+        if offset > committed or (offset < start and offset < lowest_position_of(replica)):
             raise OffsetOutOfRange(offset, start, end)
         return start, end
 
@@ -357,3 +366,9 @@ class Fetcher:
         from quorumlog.partition.scans import Scans  # only filtered reads need it
 
         return Scans(self._host.reads)
+
+
+def _deleted_loss(offset: int, start: int, end: int, wanted: ReadFilter | None = None) -> Fetch:
+    """A step through lost offsets before the ``start`` of the partition. It is as long as one of
+    their deleted gaps, because a reader may get it as one batch."""
+    return Fetch(b"", min(offset + LOSS_STEP, start), start, end, wanted is not None)

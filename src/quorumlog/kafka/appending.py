@@ -26,10 +26,10 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.kafka.layout import BodyFields
 from quorumlog.partition.key_lookups import LookupNeeded
+from quorumlog.partition.leader import LedPartition
 from quorumlog.partition.producers import KAFKA_SEQUENCES
 from quorumlog.partition.transactions import Confirmation
 from quorumlog.partition.values import ProduceAck
-from quorumlog.protocol.topic_id import ANY_TOPIC
 
 Confirm = Callable[[str, int, Draft], Awaitable[Confirmation | None]]
 """Asks the coordinator, if a transactional draft opens its transaction in a topic's partition."""
@@ -135,16 +135,22 @@ class Appender:
         epoch, sequence = number
         # None if the partition does not know the producer, and 0 if it knows another epoch.
         expected = self._broker.next_sequence(topic, partition, producer_id, epoch)
-        if sequence == (expected or 0) % KAFKA_SEQUENCES:
+        if expected is not None and sequence == expected % KAFKA_SEQUENCES:
             return
-        is_early = self._refused.awaits_retry(sender, epoch)
-        if expected is None and not is_early:
-            # An unknown producer may begin anywhere. But its first batch may be on its way back
+        led = self._broker.led(topic, partition)
+        if expected is None and sequence == 0:
+            # This is the first batch of a new producer, unless the sequence has wrapped around.
+            is_early = self._refused.has_earlier(sender, number)
+            may_skip = _may_have_wrapped(led, producer_id)
+        else:
+            is_early = self._refused.awaits_retry(sender, epoch)
+            may_skip = expected is None or led.may_follow_loss(producer_id, epoch, sequence)
+        if may_skip and not is_early:
+            # The producer may continue anywhere. But its oldest batch may be on its way back
             # from an earlier leader, and could not be stored after this one. A refusal makes the
             # producer send its oldest batch again, and a repeated batch skips this check.
-            _, term, _ = self._broker.leader_epochs(topic, partition, ANY_TOPIC)
             # In the first term of the partition, there was no earlier leader.
-            is_early = term > 1
+            is_early = led.replica.core.term > 1
         if is_early:
             raise Refusal(
                 Code.NOT_ENOUGH_REPLICAS,
@@ -184,3 +190,11 @@ class Appender:
             if producer_id and code_of(error) in _RETRIED_BY_CLIENTS:
                 self._refused.add(sender, number)
             raise
+
+
+def _may_have_wrapped(led: LedPartition, producer_id: int) -> bool:
+    """Whether an unknown producer can have used up its sequence numbers in this partition. Half of
+    them count as enough, because its last batches have not arrived. Without this test, every new
+    producer would have to send its first batch twice."""
+    is_long = led.replica.log.end_offset >= KAFKA_SEQUENCES // 2
+    return is_long and led.machine.producers.has_forgotten(producer_id)

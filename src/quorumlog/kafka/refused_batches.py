@@ -67,6 +67,10 @@ class RefusedBatches:
         """Whether the sender has a refused batch of this epoch that it has not repeated yet."""
         return any(refused == epoch for refused, _ in self._by_sender.get(sender, ()))
 
+    def has_earlier(self, sender: Sender, batch: BatchNumber) -> bool:
+        """Whether the sender has a refused batch before ``batch`` that it has not repeated yet."""
+        return any(_is_after(batch, refused) for refused in self._by_sender.get(sender, ()))
+
     def forget(self, sender: Sender) -> None:
         self._by_sender.pop(sender, None)
 

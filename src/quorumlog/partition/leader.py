@@ -145,6 +145,11 @@ class LedPartition:
                     )
                     raise error
 
+    def may_follow_loss(self, producer_id: int, epoch: int, sequence: int) -> bool:
+        """As :meth:`PendingProducers.may_follow_loss`, with the losses of this partition."""
+        losses = self.machine.client_state.lost_offsets
+        return self.machine.pending.may_follow_loss(producer_id, epoch, sequence, losses)
+
     def check_room_for(self, checkpoint: str) -> None:
         """Raise InvalidArgument if the checkpoint is new and the partition has too many."""
         state = self.machine.latest_client_state

@@ -3,7 +3,7 @@
 :class:`ProducerTable` depends only on the committed log, so it is the same on every replica.
 :class:`PendingProducers` adds the batches that the leader has appended but not applied yet. In each
 partition and epoch, a producer numbers its records from 0 without gaps. Each batch must begin where
-the previous one ended.
+the previous one ended, except that a Kafka producer continues behind batches that a recovery lost.
 """
 
 from collections import OrderedDict
@@ -280,6 +280,21 @@ class PendingProducers:
         else:
             return None
         return next_sequence if epoch == known_epoch else 0
+
+    def may_follow_loss(
+        self, producer_id: int, epoch: int, sequence: int, losses: Sequence[range]
+    ) -> bool:
+        """Whether batches are missing before this one of a known Kafka producer, and may be among
+        the lost offsets: the producer has appended nothing since the last of ``losses``."""
+        entry = self._table.entries.get(producer_id)
+        if not losses or entry is None or producer_id in self._pending:
+            return False
+        if next_offset_of(entry) > losses[-1].stop:
+            return False
+        next_sequence, known_epoch = next_sequence_and_epoch(entry)
+        if epoch == known_epoch:
+            return unwrapped(sequence, next_sequence) > next_sequence
+        return epoch > known_epoch and sequence > 0
 
     def check(
         self, producer_id: int, epoch: int, sequence: int, record_count: int

@@ -79,6 +79,18 @@ def start_of(replica: Replica) -> Offset:
     return local if catalog is None or not catalog.has_records else catalog.start_offset
 
 
+def lowest_position_of(replica: Replica) -> int:
+    """The lowest offset from which a reader misses no deleted record. It is below the start if the
+    last deleted offsets are those that a recovery has skipped."""
+    position: int = start_of(replica)
+    machine = replica.state_machine
+    if isinstance(machine, PartitionMachine):
+        for loss in reversed(machine.client_state.lost_offsets):
+            if position - 1 in loss:
+                position = loss.start
+    return position
+
+
 def stable_offset_of(replica: Replica) -> int:
     machine = replica.state_machine
     if not isinstance(machine, PartitionMachine) or machine.transactions.first_open_offset is None:

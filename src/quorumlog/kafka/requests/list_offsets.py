@@ -34,7 +34,7 @@ from quorumlog.kafka.wire.messages.list_offsets import (
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.format.records import decode_records
-from quorumlog.partition.uploaded import catalog_of
+from quorumlog.partition.uploaded import catalog_of, lowest_position_of
 from quorumlog.partition.values import Earliest, Fetch
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol.topic_id import TopicId
@@ -120,7 +120,8 @@ class _Listing:
                 message = f"version {call.version} does not have the special time {time_ms}"
                 raise Refusal(Code.UNSUPPORTED_VERSION, message)
             if time_ms == _Special.EARLIEST:
-                result.offset = offsets.start
+                # sarama resets a committed offset that is below this one, without a fetch.
+                result.offset = lowest_position_of(self._broker.led(topic, partition).replica)
             elif time_ms == _Special.LATEST:
                 result.offset = await self._end(topic, partition, offsets)
             elif time_ms >= 0:
