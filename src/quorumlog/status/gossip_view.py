@@ -74,6 +74,10 @@ class GossipView:
         self._membership = membership
         self._cluster_id = cluster_id
 
+    def on_change(self, handler: Callable[[], None]) -> None:
+        """Call ``handler`` in the event loop after a member has changed."""
+        self._membership.on_change(lambda _: handler())
+
     def claims(self) -> dict[NodeId, list[Member]]:
         """The members that claim to be each node, as in :func:`claims_of`."""
         return claims_of(self._membership.members(), self._cluster_id())
