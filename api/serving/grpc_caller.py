@@ -145,6 +145,9 @@ class GrpcCaller(Caller):
     def after_response(self, callback: Callable[[], None]) -> None:
         self.context.add_done_callback(lambda _: callback())
 
+    def header(self, name: str) -> str:
+        return header_in(self._metadata(), name)
+
     def _metadata(self) -> Any:
         details = self._details
         if details is not None and details.method == self._method:

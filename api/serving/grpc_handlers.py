@@ -18,6 +18,7 @@ import grpc
 from quorumlog.access.call_rules import rule_of
 from quorumlog.access.checked_call import CheckedCall
 from quorumlog.access.gate import Gate
+from quorumlog.api.serving.cut_off import StrandedClients
 from quorumlog.api.serving.duplex import AwaitedMessages, Messages
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller, header_in
 from quorumlog.api.serving.grpc_relay import GrpcRelay, RelayFailed
@@ -35,6 +36,12 @@ from quorumlog.runtime.scheduler import CLIENT
 _FIRST_REQUEST_S: Final = 0.5
 """How long the refusal of a stream waits for the caller's first message."""
 
+_OnFailure = Callable[[Method, GrpcCaller, BaseException], None]
+
+
+def _ignore(method: Method, caller: GrpcCaller, error: BaseException) -> None:
+    pass
+
 
 class GrpcHandlers:
     """A ``grpc.GenericRpcHandler`` for the methods that ``table`` has now."""
@@ -46,14 +53,17 @@ class GrpcHandlers:
         listener: StreamListener | None = None,
         relay: GrpcRelay | None = None,
         sockets: AcceptedSockets | None = None,
+        stranded: StrandedClients | None = None,
     ) -> None:
         """``replication`` serves the stream between nodes, which decodes its messages itself.
         Clients can move the messages of duplex methods to the port of ``listener``. ``relay`` takes
         the calls of clients that name another node. With ``sockets``, a stalled client can lose its
-        connection."""
+        connection. ``stranded`` is told of the calls that fail."""
+        self._on_failure: _OnFailure = _ignore if stranded is None else stranded.call_failed
         listener = listener or StreamListener()
         self._handlers = {
-            path: handler_of(method, listener, sockets) for path, method in table.methods.items()
+            path: handler_of(method, listener, sockets, self._on_failure)
+            for path, method in table.methods.items()
         }
         self._replication = replication
         self._gate = table.gate
@@ -71,7 +81,7 @@ class GrpcHandlers:
             method = self._methods[details.method]
             target = header_in(details.invocation_metadata, TARGET_KEY)
             if target and method.is_for_clients and not self._relay.is_this_node(target):
-                return _relaying(self._relay, method, target, self._sockets)
+                return _relaying(self._relay, method, target, self._sockets, self._on_failure)
         if handler is not None or self._replication is None:
             return handler
         unchecked = self._replication.service(details)
@@ -79,15 +89,23 @@ class GrpcHandlers:
 
 
 def handler_of(
-    method: Method, listener: StreamListener, sockets: AcceptedSockets | None = None
+    method: Method,
+    listener: StreamListener,
+    sockets: AcceptedSockets | None = None,
+    on_failure: _OnFailure = _ignore,
 ) -> Any:
     """Return the gRPC handler for ``method``, of the kind that fits its streams."""
     path = method.path
 
     async def unary(encoded: bytes, context: Any) -> Any:
+        caller = _begin_call(context, method, sockets)
         try:
-            return await method.unary(encoded, _begin_call(context, method, sockets))
+            return await method.unary(encoded, caller)
+        except asyncio.CancelledError as error:
+            on_failure(method, caller, error)
+            raise
         except QuorumlogError as error:
+            on_failure(method, caller, error)
             del encoded  # see `abort`
             await abort(context, error, path)
 
@@ -96,13 +114,18 @@ def handler_of(
         async def receive() -> bytes:
             return encoded
 
+        caller = _begin_call(context, method, sockets)
         try:
-            await method.stream(receive, _writer_of(context), _begin_call(context, method, sockets))
+            await method.stream(receive, _writer_of(context), caller)
+        except asyncio.CancelledError as error:
+            on_failure(method, caller, error)
+            raise
         except QuorumlogError as error:
+            on_failure(method, caller, error)
             await abort(context, error, path)
 
     async def duplex(unused: object, context: Any) -> None:
-        await _serve_duplex(method, context, listener, sockets)
+        await _serve_duplex(method, context, listener, sockets, on_failure)
 
     if method.is_duplex:
         return grpc.stream_stream_rpc_method_handler(duplex)
@@ -149,7 +172,11 @@ def _begin_call(context: Any, method: Method, sockets: AcceptedSockets | None) -
 
 
 async def _serve_duplex(
-    method: Method, context: Any, listener: StreamListener, sockets: AcceptedSockets | None
+    method: Method,
+    context: Any,
+    listener: StreamListener,
+    sockets: AcceptedSockets | None,
+    on_failure: _OnFailure,
 ) -> None:
     """Serve a call with streams in both directions. If the caller asks for it in its metadata,
     offer to continue on plain TCP, which is faster (``net/tcp_streams/``)."""
@@ -176,14 +203,22 @@ async def _serve_duplex(
     with ExitStack() as stack:
         try:
             await method.stream_on(connect, caller)
+        except asyncio.CancelledError as error:
+            on_failure(method, caller, error)
+            raise
         except QuorumlogError as error:
+            on_failure(method, caller, error)
             if not is_admitted:
                 await _await_first_request(context)
             await abort(context, error, method.path)
 
 
 def _relaying(
-    relay: GrpcRelay, method: Method, target: str, sockets: AcceptedSockets | None
+    relay: GrpcRelay,
+    method: Method,
+    target: str,
+    sockets: AcceptedSockets | None,
+    on_failure: _OnFailure,
 ) -> Any:
     """Return a handler that admits the caller, and leaves all further checks to ``target``."""
 
@@ -195,6 +230,7 @@ def _relaying(
         except QuorumlogError as error:
             await abort(context, error)
         except RelayFailed as failure:
+            on_failure(method, caller, failure)
             await context.abort(*failure.status)
 
     return grpc.stream_stream_rpc_method_handler(serve)

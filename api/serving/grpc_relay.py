@@ -47,6 +47,10 @@ class RelayFailed(Exception):
         self.status = code, message, trailers
 
 
+class TargetUnreachable(RelayFailed):
+    """This node has no connection to the target."""
+
+
 class GrpcRelay:
     """The relay of one node. It has its own channel to each target, so that the records of clients
     do not delay the messages of Raft."""
@@ -191,7 +195,7 @@ def _failure_of(error: grpc.aio.AioRpcError, target: str) -> RelayFailed:
     message = error.details() or ""
     trailers = tuple(error.trailing_metadata() or ())
     if not trailers and is_not_connected(message):
-        return _not_relayed(target, message)
+        return TargetUnreachable(str(_not_relayed(target, message)))
     return RelayFailed(message, error.code(), trailers)
 
 

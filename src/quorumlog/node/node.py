@@ -145,6 +145,9 @@ _HEALTH_S = 0.5
 _LEVEL_RETRY_S = 10.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
+_CUT_OFF_S = 5.0
+"""After this time without such a leader, it disconnects the clients that it cannot serve. That is
+longer than an election, and shorter than the search of a call for its leader."""
 _MAX_UNREGISTERED = 256
 """Maximum number of peers that this node connects to although only gossip knows them. Gossip may be
 wrong."""
@@ -492,6 +495,7 @@ class Node(KeepsFormerNames):
             self.name,
             problems.of_nodes,
             lambda caller, timeout_s: self._own_clients()(caller, timeout_s),
+            self._is_cut_off,
         )
         self._metrics.tenants = self._server.services.tenants
 
@@ -590,7 +594,9 @@ class Node(KeepsFormerNames):
                 self._broker.admission,
             )
 
-        paths = HttpPaths(self._scrape, self._server.is_serving, access, new_gateway)
+        paths = HttpPaths(
+            self._scrape, self._server.is_serving, access, new_gateway, self._is_cut_off
+        )
         stack.push_async_callback(paths.close)
         new_memory = partial(HttpMemory, self._broker.response_memory)
         metrics.http = HttpServer(listening, paths.respond, limits, new_memory, context)
@@ -825,6 +831,9 @@ class Node(KeepsFormerNames):
         while True:
             await self._server.set_health(self._health())
             await asyncio.sleep(_HEALTH_S)
+
+    def _is_cut_off(self) -> bool:
+        return self._controller.watch.leaderless_s >= _CUT_OFF_S
 
     def _health(self) -> Health:
         has_cluster = bool(self._bootstrap.identity.cluster_id)

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 DEFAULT_PORT: Final = 7480
 
 _API: Final = "/v1"
+_UNSERVED: Final = (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 _PROBES: Final = {"/livez": "liveness", "/readyz": "readiness", "/startupz": "startup"}
 """The service of gRPC's health checks for each path."""
 
@@ -89,11 +90,13 @@ class HttpPaths:
         is_serving: Callable[[str], bool],
         access: HttpAccess,
         new_gateway: "Callable[[], Awaitable[Gateway]]",
+        is_cut_off: Callable[[], bool],
     ) -> None:
         """``is_serving`` returns the status of a service of the gRPC health checks. Probes never
         need credentials, because those of Kubernetes cannot show any."""
         self._scrape = scrape
         self._is_serving = is_serving
+        self._is_cut_off = is_cut_off
         self._access = access
         self._new_gateway = new_gateway
         self.gateway: Gateway | None = None
@@ -112,7 +115,11 @@ class HttpPaths:
             if self.gateway is None:
                 gateway = await self._new_gateway()
                 self.gateway = self.gateway or gateway  # another request may have been faster
-            return await self.gateway.respond(request)
+            response = await self.gateway.respond(request)
+            if response.status in _UNSERVED and self._is_cut_off():
+                # A TCP proxy can give the next connection to another node.
+                return response._replace(headers=(*response.headers, ("Connection", "close")))
+            return response
         get = console.respond if console.is_console(request.path) else self._paths.get(request.path)
         if get is None:
             paths = ", ".join([*self._paths, console.PATH, f"{_API}/openapi.json"])

@@ -1,5 +1,6 @@
 """The gRPC server of a node, with all services on one port."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -13,6 +14,7 @@ from quorumlog.api.health_service import HEALTH, HealthService
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.service import PEER, PeerPort, PeerService
 from quorumlog.api.services import Services
+from quorumlog.api.serving.cut_off import StrandedClients
 from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.api.serving.grpc_relay import GrpcRelay
 from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
@@ -73,6 +75,7 @@ class NodeServer:
         self._health = HealthService()
         self._reported: Health | None = None
         self._relay: GrpcRelay | None = None
+        self._stranded: StrandedClients | None = None
 
     async def start(
         self,
@@ -87,6 +90,7 @@ class NodeServer:
         name: str,
         problems: AskProblems,
         new_client: NewClient,
+        is_cut_off: Callable[[], bool],
     ) -> None:
         """Create ``services``, and begin to answer calls.
 
@@ -108,7 +112,8 @@ class NodeServer:
         services.add(PEER, PeerService(peer_port))
         services.add(HEALTH, self._health)
         sockets = AcceptedSockets(self._endpoint.inner_ports or [self._endpoint.port])
-        handlers = GrpcHandlers(services, replication, listener, relay, sockets)
+        self._stranded = StrandedClients(sockets, is_cut_off)
+        handlers = GrpcHandlers(services, replication, listener, relay, sockets, self._stranded)
         server.add_generic_rpc_handlers([handlers])
         names = {path.split("/")[1] for path in services.methods}
         reflection.enable_server_reflection(sorted(names), server, ReflectedSymbols())
@@ -133,6 +138,8 @@ class NodeServer:
         try:
             await self._endpoint.stop(grace_s)
         finally:
+            if self._stranded is not None:
+                self._stranded.close()
             if self._relay is not None:
                 await self._relay.close()
 
