@@ -2,8 +2,14 @@
 
 from typing import Final
 
-DEFAULT_BATCH_BYTES: Final = 1024 * 1024
-"""Maximum size of a batch, unless a single record is larger."""
+PROXY_BODY_BYTES: Final = 1024 * 1024
+"""By default, nginx ends a call whose requests together are larger."""
+PREFIX_BYTES: Final = 5
+"""gRPC adds these to each request."""
+
+DEFAULT_BATCH_BYTES: Final = PROXY_BODY_BYTES - 1024
+"""Maximum size of a batch, unless a single record is larger. It leaves room for the other fields of
+its request."""
 
 DEFAULT_BUFFER_BYTES: Final = 32 * 1024 * 1024
 DEFAULT_DELIVERY_TIMEOUT_S: Final = 120.0

@@ -11,6 +11,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
+from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.routing.older_nodes import (
     CHECKED_SERVICES,
     has_new_default,
@@ -39,11 +40,16 @@ from quorumlog.net.channels import (
     reader_of,
 )
 from quorumlog.net.grpc_use import registered
-from quorumlog.net.rpc_status import error_from_rpc, is_not_connected
+from quorumlog.net.rpc_status import (
+    NOT_RELAYED,
+    error_from_rpc,
+    has_no_route,
+    is_not_connected,
+    no_route,
+)
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import Certificates
-from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.protocol.doubt import not_sent
@@ -67,6 +73,9 @@ _FAILURES: Final = (
 _UNDECODABLE: Final = (
     "a response in the stream cannot be decoded: check that a quorumlog node runs at this address"
 )
+
+_OnFailure = Callable[[str | None], Awaitable[None]]
+"""Takes the message of the status with which a call has failed."""
 
 _OWN_LIMIT_S: Final = 1.0
 """A call ends this time after its limit, even if gRPC does not end it. A process that lost the
@@ -126,6 +135,16 @@ class GrpcConnection:
         """False: the next call makes a new connection, which another process may accept."""
         return self._current().get_state() is grpc.ChannelConnectivity.READY
 
+    def reconnect(self) -> None:
+        """As :meth:`NodeChannel.reconnect`, unless a stream still uses the connection."""
+        if self._channel is not None and all(call.done() for call in self._stream_calls):
+            self._channel.reconnect()
+
+    async def _on_failure(self, details: str | None) -> None:
+        if details and details.startswith(NOT_RELAYED):
+            self.reconnect()  # another node may reach the target
+        await self._diagnosis.check(details)
+
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
@@ -159,8 +178,8 @@ class GrpcConnection:
             # Without the traceback: while a program keeps the error, its frames would keep gRPC in
             # use.
             error.with_traceback(None)
-            await self._diagnosis.check(error.details())
-            raise _error_of(error, self._address, method) from error
+            await self._on_failure(error.details())
+            raise _error_of(error, self._address, method, request.ByteSize()) from error
         except grpc.aio.UsageError as error:
             raise Unavailable("this connection is closed") from error
         except TimeoutError as error:
@@ -214,12 +233,12 @@ class GrpcConnection:
             )
             self._add_stream(call)
             return GrpcStream(
-                call, response_type, reader_of(call), self._diagnosis, self._address, method
+                call, response_type, reader_of(call), self._on_failure, self._address, method
             )
         call = channel.stream_stream(method)(metadata=((METADATA_KEY, "1"), *self._metadata()))
         kind = RelayedStream if self._is_relayed else DuplexStream
         stream = kind(
-            call, response_type, self._address, method, self._diagnosis, self._certificates
+            call, response_type, self._address, method, self._on_failure, self._certificates
         )
         self._add_stream(call)
         self._duplex.add(stream.messages)
@@ -279,14 +298,15 @@ class GrpcStream(Generic[MessageT]):
         call: Any,
         response_type: type[MessageT],
         read: Callable[[], Awaitable[bytes | None]],
-        diagnosis: Diagnosis,
+        on_failure: _OnFailure,
         address: str,
         method: str,
     ) -> None:
         self._call = call
         self._address = address
         self._method = method
-        self._diagnosis = diagnosis
+        self._on_failure = on_failure
+        self._largest_request_bytes = 0
         self._decode = response_type.FromString
         self._read = read
         self._cancelled = False
@@ -314,8 +334,10 @@ class GrpcStream(Generic[MessageT]):
     async def _raise_for(self, error: BaseException) -> NoReturn:
         """Raise the error of ``quorumlog.errors`` for one of ``_FAILURES``."""
         if isinstance(error, grpc.aio.AioRpcError):
-            await self._diagnosis.check(error.details())
-            raise _error_of(error, self._address, self._method) from error
+            await self._on_failure(error.details())
+            raise _error_of(
+                error, self._address, self._method, self._largest_request_bytes
+            ) from error
         if isinstance(error, asyncio.CancelledError):
             # gRPC also raises this if the call was cancelled. Without this distinction, the task
             # that uses a broken stream would end as if it had been cancelled itself.
@@ -324,12 +346,15 @@ class GrpcStream(Generic[MessageT]):
         elif self._call.done() and not self._cancelled:
             # gRPC reports the use of a call after its end without the cause.
             code, details = await self._call.code(), await self._call.details()
-            await self._diagnosis.check(details)
+            await self._on_failure(details)
+            if has_no_route(code, details or ""):
+                raise no_route() from error
             if code is grpc.StatusCode.UNIMPLEMENTED:
                 raise lacks_call(self._address, self._method) or NodeTooOld(details) from error
             ended = Unavailable(f"the stream has ended: {details or code.name}")
             ended.is_definite = is_not_connected(details or "")
             ended._signals_overload = code is grpc.StatusCode.CANCELLED
+            _name_body_limit(ended, code, self._largest_request_bytes)
             raise ended from error
         raise Unavailable("the stream is cancelled") from error
 
@@ -345,13 +370,13 @@ class DuplexStream(GrpcStream[MessageT]):
         response_type: type[MessageT],
         address: str,
         method: str,
-        diagnosis: Diagnosis,
+        on_failure: _OnFailure,
         certificates: Certificates | None,
     ) -> None:
         log = partial(_log.debug, "stream_switched", address=address)
         messages = SwitchingStream(reader_of(call), call.write, is_caller=True, on_switch=log)
         self.messages = messages
-        super().__init__(call, response_type, messages.receive, diagnosis, address, method)
+        super().__init__(call, response_type, messages.receive, on_failure, address, method)
         self._certificates = certificates
         self._responses = 0
         call.add_done_callback(lambda _: messages.close())
@@ -366,6 +391,7 @@ class DuplexStream(GrpcStream[MessageT]):
         encoded = request.SerializeToString()
         if self.messages.send_now(encoded):
             return
+        self._largest_request_bytes = max(self._largest_request_bytes, len(encoded))
         try:
             await self.messages.send(encoded)
         except _FAILURES as error:
@@ -431,11 +457,27 @@ class RelayedStream(DuplexStream[MessageT]):
         """The stream port is on a host that this client cannot reach."""
 
 
-def _error_of(error: grpc.aio.AioRpcError, address: str, method: str) -> QuorumlogError:
+def _error_of(
+    error: grpc.aio.AioRpcError, address: str, method: str, request_bytes: int
+) -> QuorumlogError:
     failure = error_from_rpc(error)
-    if error.code() is grpc.StatusCode.UNIMPLEMENTED and not failure.is_answer:
+    if failure.is_answer:
+        return failure
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED and not failure.retryable:
         return lacks_call(address, method) or failure
+    _name_body_limit(failure, error.code(), request_bytes)
     return failure
+
+
+def _name_body_limit(failure: QuorumlogError, code: grpc.StatusCode, request_bytes: int) -> None:
+    """At its limit, nginx answers 413 or resets the stream. It also resets it if a node dies, so
+    the error stays one that is retried."""
+    may_be_refusal = code in (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN)
+    if may_be_refusal and request_bytes + PREFIX_BYTES > PROXY_BODY_BYTES:
+        failure.args = (
+            f"{failure}; a request of {request_bytes} bytes may exceed the body limit of a proxy, "
+            "which is 1 MiB by default in nginx: set `client_max_body_size 0` there",
+        )
 
 
 def _log_no_tcp(address: str, error: Exception) -> None:

@@ -105,6 +105,12 @@ class Connection(Protocol):
         ...
 
 
+def reconnect(connection: Connection) -> None:
+    """Let a proxy choose another node for further calls, if the transport can."""
+    if (method := getattr(connection, "reconnect", None)) is not None:
+        method()
+
+
 def is_connected(connection: Connection) -> bool:
     """False: the next call makes a new connection, which another process may accept."""
     return getattr(connection, "is_connected", True)

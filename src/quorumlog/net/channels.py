@@ -40,6 +40,12 @@ RESOLVE_AGAIN_S: Final = 1.0
 _DRAIN_S: Final = 5.0
 """Time limit for the calls of a replaced channel: a stopping node still responds to them."""
 
+RECONNECT_S: Final = 1.0
+"""The least interval at which a client gives up working connections to one address."""
+
+_LONGEST_CALL_S: Final = 120.0
+"""Time limit for the calls that still run on such a connection."""
+
 _PING_AFTER_MS: Final = 5_000
 _PING_TIMEOUT_MS: Final = 9_000
 """A silent connection ends after the sum of both, within 15 s. A pause of the other process or of
@@ -340,11 +346,22 @@ class NodeChannel:
     def current(self) -> Any:
         """Return the ``grpc.aio.Channel`` for the next call."""
         if not self._closed and (self._has_old_address() or self._has_old_certificates()):
-            task = asyncio.create_task(_drain(self._channel))
-            self._draining.add(task)
-            task.add_done_callback(self._draining.discard)
-            self._open()
+            self._replace(_DRAIN_S)
         return self._channel
+
+    def reconnect(self) -> None:
+        """Use a new connection for further calls, which a proxy can give to another node. Running
+        unary calls continue. A connection that is new itself stays."""
+        if self._closed or time.monotonic() < self._opened_s + RECONNECT_S:
+            return
+        if self._channel.get_state() is grpc.ChannelConnectivity.READY:
+            self._replace(_LONGEST_CALL_S)
+
+    def _replace(self, drain_s: float) -> None:
+        task = asyncio.create_task(_drain(self._channel, drain_s))
+        self._draining.add(task)
+        task.add_done_callback(self._draining.discard)
+        self._open()
 
     def _has_old_certificates(self) -> bool:
         return (
@@ -371,9 +388,9 @@ class NodeChannel:
         await self._channel.close()
 
 
-async def _drain(channel: Any) -> None:
+async def _drain(channel: Any, drain_s: float) -> None:
     try:
-        await channel.close(_DRAIN_S)
+        await channel.close(drain_s)
     except asyncio.CancelledError:
         await channel.close()
         raise

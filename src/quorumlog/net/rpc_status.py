@@ -50,6 +50,7 @@ from quorumlog.errors import (
     Unavailable,
     UnsafeChange,
 )
+from quorumlog.protocol.doubt import not_sent
 from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
 
 DOMAIN: Final = "quorumlog"
@@ -174,6 +175,8 @@ def error_from_rpc(
         if detail.Is(ErrorInfo.DESCRIPTOR) and detail.Unpack(info) and info.domain == DOMAIN:
             retryable = any(other.Is(RetryInfo.DESCRIPTOR) for other in status.details)
             return error_from(info.reason, message, info.metadata, retryable)
+    if has_no_route(code, message):
+        return no_route()
     kind = _WITHOUT_DETAILS.get(code, OutcomeUnknown)
     if code is grpc.StatusCode.UNAVAILABLE:
         kind = cut_off
@@ -183,6 +186,16 @@ def error_from_rpc(
     if code is grpc.StatusCode.CANCELLED:
         failure._signals_overload = True  # see MAX_PENDING_CALLS in channels.py
     return failure
+
+
+def has_no_route(code: grpc.StatusCode, details: str) -> bool:
+    """Whether gRPC has made this status of HTTP's 404. A node never sends that, even for a method
+    that it lacks, but a proxy does until it has loaded its routes."""
+    return code is grpc.StatusCode.UNIMPLEMENTED and "status: 404" in details
+
+
+def no_route() -> Unavailable:
+    return not_sent("HTTP status 404: this is a web server, or a proxy without a route to a node")
 
 
 def is_not_connected(details: str) -> bool:

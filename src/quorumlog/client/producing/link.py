@@ -17,9 +17,11 @@ cannot stop the others.
 
 import asyncio
 from collections import OrderedDict
+from contextlib import suppress
 from time import perf_counter
 from typing import Final, Protocol
 
+from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
 from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses, wait_open
@@ -39,6 +41,9 @@ MAX_HOLD_S: Final = 0.5
 """A hold times out after ``HOLD_PER_REQUEST_S`` for each request that follows the newest answered
 one, but within these bounds. If there are many, the node is slow and not only a partition, so
 another window would only wait there."""
+
+BODY_LIMIT_HOLD_S: Final = 2.0
+"""The longest wait for answers before a message at which a proxy may end the stream."""
 
 Answer = pb.ProduceResponse | QuorumlogError
 """The response to a request, or the error that ended the stream before it."""
@@ -74,8 +79,18 @@ class ProduceLink:
     batches in flight.
     """
 
-    def __init__(self, address: str, stream: Stream[pb.ProduceResponse], tasks: Tasks) -> None:
+    def __init__(
+        self,
+        address: str,
+        stream: Stream[pb.ProduceResponse],
+        tasks: Tasks,
+        *,
+        expects_body_limit: bool = False,
+    ) -> None:
         self.address = address
+        self._expects_body_limit = expects_body_limit
+        self._body_room_bytes = PROXY_BODY_BYTES
+        self._earlier_answers: Wakeup | None = None
         self.broken: QuorumlogError | None = None
         self._stream = stream
         self._loop = asyncio.get_running_loop()
@@ -99,6 +114,11 @@ class ProduceLink:
         self._writer = tasks.start(self._send(), f"produce-send-{address}")
         for task in (self._reader, self._writer):
             after_cancellation(task, lambda: self.broken is None, self._on_cancelled)
+
+    @property
+    def exceeds_body_limit(self) -> bool:
+        """Whether the stream has carried more than nginx allows by default."""
+        return self._body_room_bytes < 0
 
     def offer(self, sender: Sender, batch: ProducerBatch) -> None:
         """Take ``batch`` in the next window. The link must not be broken.
@@ -172,10 +192,25 @@ class ProduceLink:
                     # Kept until the next one is built. If both copies of a large message were freed
                     # together, malloc would return their pages to the kernel each time.
                     message = self._next_message()
+                    if not self.exceeds_body_limit:
+                        await self._count_against_body_limit(message)
                     await self._stream.send(message)
                 await self._wakeup.wait()
         except QuorumlogError as error:
             self.break_off(error)
+
+    async def _count_against_body_limit(self, message: pb.ProduceRequest) -> None:
+        """A proxy that ends the stream at ``message`` drops the answers to the earlier ones. Unless
+        the link waits for them, each new stream would send the same batches, and fail again."""
+        self._body_room_bytes -= PREFIX_BYTES + message.ByteSize()
+        if not (self.exceeds_body_limit and self._expects_body_limit):
+            return
+        self._earlier_answers = Wakeup()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BODY_LIMIT_HOLD_S):
+                while any(request_id < message.request_id for request_id in self._unanswered):
+                    await self._earlier_answers.wait()
+        self._earlier_answers = None
 
     def _next_message(self) -> pb.ProduceRequest:
         """Take as many batches as fit into a message. The last one of a window begins the hold."""
@@ -233,6 +268,8 @@ class ProduceLink:
                     self._newest_answered_id = request_id
                 if request_id >= self._window_first_id:
                     self._awaited_answers -= 1
+        if self._earlier_answers is not None:
+            self._earlier_answers.notify()
         # Last, so that the tasks which these answers wake add their next records to the window.
         if self._is_holding and self._awaited_answers <= 0:
             self._end_hold()
@@ -261,7 +298,9 @@ class ProduceLinks:
             stream = self._nodes.connection(address).stream(
                 LOG_SERVICE + "ProduceStream", pb.ProduceResponse
             )
-            link = self._links[address] = ProduceLink(address, stream, self._tasks)
+            may_be_limited = link is not None and link.exceeds_body_limit
+            link = ProduceLink(address, stream, self._tasks, expects_body_limit=may_be_limited)
+            self._links[address] = link
         return link
 
     def wait_at(self, link: ProduceLink, partition: Partition) -> Wait:

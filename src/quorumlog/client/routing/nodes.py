@@ -21,6 +21,7 @@ from quorumlog.client.transport import (
     MessageT,
     RelayingConnector,
     is_connected,
+    reconnect,
 )
 from quorumlog.errors import (
     Closed,
@@ -352,6 +353,7 @@ class Nodes:
                     if not can_retry(error):
                         raise
                     last_error = error
+                    self._leave_if_proxy(address, error)
                 if clock.time() >= deadline_s:
                     break
             if too_old is not None:
@@ -362,6 +364,12 @@ class Nodes:
                 raise self.exhausted(last_error, timeout_s) from last_error
             await asyncio.sleep(delay_s)
             rounds += 1
+
+    def _leave_if_proxy(self, address: str, error: QuorumlogError) -> None:
+        """An address that the cluster does not list may lead to a node that is better off."""
+        connection = self._connections.get(address)
+        if connection is not None and not self.is_node(address) and not error._signals_overload:
+            reconnect(connection)
 
     def retry_budget_s(self, timeout_s: float) -> float:
         """Return how long to retry: ``timeout_s``, or at most the connect timeout while no node has
