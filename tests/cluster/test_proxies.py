@@ -1,4 +1,4 @@
-"""The Python client and generated stubs behind nginx and HAProxy, without a way to the nodes."""
+"""The Python client and generated stubs behind proxies, without a way to the nodes."""
 
 import asyncio
 import os
@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 from uuid import uuid4
 
-import grpc
 import pytest
 
 from quorumlog import AsyncClient, Tls
@@ -19,7 +18,7 @@ from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 from support.group_members import records_of, send
 from support.permissions import token_settings
-from support.proxies import PROXIES, default_limits, running_proxy, unreachable
+from support.proxies import PROXIES, default_limits, retried, running_proxy, unreachable
 from support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -40,7 +39,7 @@ def site(request, tmp_path_factory):
             settings_of(issuer.node) | token_settings(directory),
             issuer.issue("proxy", "127.0.0.1"),
         )
-    with Cluster(**settings) as cluster, unreachable(cluster.servers):
+    with Cluster(http="auto", **settings) as cluster, unreachable(cluster.servers):
         yield cluster, files
 
 
@@ -49,7 +48,8 @@ async def behind(site, kind, edit=str):
     """Yield a Python program and one with stubs. Each has its own topic."""
     cluster, files = site
     tls = files and Tls(ca=files.ca)
-    with running_proxy(kind, cluster.servers, files, edit) as address:
+    checked = [node.http_address for node in cluster.nodes]
+    with running_proxy(kind, cluster.servers, files, edit, http_addresses=checked) as address:
         async with (
             AsyncClient(address, tls=tls) as client,
             open_channel(address, CLIENT_OPTIONS, tls and Certificates(tls)) as channel,
@@ -192,24 +192,6 @@ class StubProgram(Program):
         await retried(lambda: self._records.CommitCheckpoint(commit))
         stored = await retried(lambda: self._records.GetCheckpoint(pb.GetCheckpointRequest(**name)))
         assert sum(stored.next_offsets.values()) == len(self.written)
-
-
-def can_retry(error):
-    """The rule of docs/reference/grpc.md."""
-    code, reason = error.code().name, (error.trailing_metadata() or {}).get("quorumlog-reason")
-    if code in ("INTERNAL", "CANCELLED"):
-        return reason is None
-    return code in ("UNAVAILABLE", "UNKNOWN", "DEADLINE_EXCEEDED") or reason == "OVERLOADED"
-
-
-async def retried(call):
-    while True:
-        try:
-            return await call()
-        except grpc.aio.AioRpcError as error:
-            if not can_retry(error):
-                raise
-        await asyncio.sleep(0.1)
 
 
 @pytest.mark.parametrize("kind", PROXIES)

@@ -1,5 +1,6 @@
-"""Runs nginx and HAProxy on loopback, with the configurations of the manual."""
+"""Runs nginx, HAProxy and Traefik on loopback, with the configurations of the manual."""
 
+import asyncio
 import os
 import re
 import shutil
@@ -12,23 +13,26 @@ from pathlib import Path
 from typing import Final
 from unittest.mock import patch
 
+import grpc
 import pytest
 
 from quorumlog import Tls
 from quorumlog.net import channels
+from quorumlog.net.addresses import parse_address
 from quorumlog.testing.ports import reserve_port, text_of
 from support.waiting import wait_for
 
-PROXIES: Final = ("nginx, TCP", "nginx, HTTP/2", "HAProxy, TCP", "HAProxy, HTTP/2")
+PROXIES: Final = ("nginx, TCP", "nginx, HTTP/2", "HAProxy, TCP", "HAProxy, HTTP/2", "Traefik, HTTP/2")
 """The headings of the configurations."""
 
 _PAGE: Final = Path(__file__).parents[2] / "docs/operations/proxies.md"
-_RAISED_LIMITS: Final = r".*(client_max_body_size|max.concurrent.streams|http-reuse).*\n"
+_TRAEFIK: Final = Path(__file__).parents[2] / ".cache/traefik/bin"
+_RAISED_LIMITS: Final = r".*(client_max_body_size|max.concurrent.streams|maxConcurrent|http-reuse).*\n"
 
 
 @contextmanager
 def running_proxy(
-    kind: str, servers: Sequence[str], tls: Tls | None = None, edit: Callable[[str], str] = str
+    kind: str, servers: Sequence[str], tls: Tls | None = None, edit: Callable[[str], str] = str, *, http_addresses: Sequence[str] = (), address: str = ""
 ) -> Iterator[str]:
     """Yield the address of one of ``PROXIES`` in front of up to three ``servers``. The test is
     skipped if the program is missing.
@@ -36,13 +40,17 @@ def running_proxy(
     Args:
         tls: the files of an HTTP/2 proxy, which then uses TLS on both sides.
         edit: changes the configuration.
+        http_addresses: of the ``servers``, for checks of readiness. Empty: only TCP is checked.
+        address: where it listens, if the caller has reserved a port.
     """
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="proxy-")))
-        place = stack.enter_context(reserve_port()).getsockname()
-        text = _with_addresses(_documented(kind), text_of(place), servers)
+        address = address or text_of(stack.enter_context(reserve_port()).getsockname())
+        place = parse_address("address", address)
+        text = _with_addresses(_documented(kind), address, servers)
+        text = _with_checks(text, http_addresses, has_tls=tls is not None)
         text = _without_tls(text) if tls is None else _with_files(text, tls, folder)
-        prepare = _nginx if kind.startswith("nginx") else _haproxy
+        prepare = {"nginx": _nginx, "HAProxy": _haproxy, "Traefik": _traefik}[kind.split(",")[0]]
         process = stack.enter_context(subprocess.Popen(prepare(edit(text), folder)))
         stack.callback(process.kill)
 
@@ -52,7 +60,7 @@ def running_proxy(
                 return probe.connect_ex(place) == 0
 
         wait_for(f"{kind} listens", listens)
-        yield text_of(place)
+        yield address
 
 
 @contextmanager
@@ -68,7 +76,28 @@ def unreachable(servers: Sequence[str], *, is_silent: bool = False) -> Iterator[
 
 def default_limits(text: str) -> str:
     """An ``edit`` that raises no limit. Idle streams end after a second, not after a minute."""
-    return re.sub(_RAISED_LIMITS, "", text).replace(" 1d", " 1s")
+    text = re.sub(_RAISED_LIMITS, "", text).replace(" 1d", " 1s")
+    return text.replace("readTimeout: 0", "readTimeout: 2s")
+
+
+def _can_retry(error):
+    """The rule of docs/reference/grpc.md."""
+    code, reason = error.code().name, (error.trailing_metadata() or {}).get("quorumlog-reason")
+    if code in ("INTERNAL", "CANCELLED"):
+        return reason is None
+    if code == "UNIMPLEMENTED":
+        return reason is None and "404" in error.details()
+    return code in ("UNAVAILABLE", "UNKNOWN", "DEADLINE_EXCEEDED") or reason == "OVERLOADED"
+
+
+async def retried(call):
+    while True:
+        try:
+            return await call()
+        except grpc.aio.AioRpcError as error:
+            if not _can_retry(error):
+                raise
+        await asyncio.sleep(0.1)
 
 
 def _documented(kind: str) -> str:
@@ -79,10 +108,19 @@ def _documented(kind: str) -> str:
 def _with_addresses(text: str, address: str, servers: Sequence[str]) -> str:
     for number, server in enumerate(servers, 1):
         text = text.replace(f"10.0.0.{number}:7400", server)
-    return re.sub(r".* 10\.0\.0\..*\n", "", text.replace("10.0.0.9:7400", address))
+    return re.sub(r".*[ /]10\.0\.0\..*\n", "", text.replace("10.0.0.9:7400", address))
+
+
+def _with_checks(text: str, http_addresses: Sequence[str], *, has_tls: bool) -> str:
+    if not http_addresses:
+        return re.sub(r".*httpchk.*\n| port 7480", "", text)
+    ports = (each.rpartition(":")[2] for each in http_addresses)
+    tls = " check-ssl ca-file /etc/proxy/ca.pem" if has_tls else ""
+    return re.sub("port 7480", lambda _: f"port {next(ports)}{tls}", text)
 
 
 def _without_tls(text: str) -> str:
+    text = re.sub(r" *(tls|serverName|rootCAs):.*\n", "", text).replace("https:", "h2c:")
     text = re.sub(r".*ssl_.*\n", "", text).replace("grpcs:", "grpc:").replace(" ssl;", ";")
     return re.sub(r" ssl .*", " proto h2", text)
 
@@ -112,6 +150,14 @@ def _haproxy(text: str, folder: Path) -> list[str]:
     return [_find("haproxy"), "-db", "-n", "400", "-f", str(folder / "config")]
 
 
+def _traefik(text: str, folder: Path) -> list[str]:
+    static, routes = text.replace("/etc/proxy", str(folder)).split("---\n")
+    offline = "global: {checkNewVersion: false, sendAnonymousUsage: false}\n"
+    (folder / "traefik.yml").write_text(static + offline)
+    (folder / "routes.yml").write_text(routes)
+    return [_find("traefik"), f"--configFile={folder}/traefik.yml"]
+
+
 def _find(program: str) -> str:
-    path = shutil.which(program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin"]))
+    path = shutil.which(program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin", str(_TRAEFIK)]))
     return path or pytest.skip(f"{program} is not installed")

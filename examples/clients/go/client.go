@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"maps"
+	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -71,6 +72,8 @@ func isRetryable(err error) bool {
 		return isStatus
 	case codes.Internal, codes.Canceled:
 		return reason == "" // A proxy has cut the call off.
+	case codes.Unimplemented:
+		return reason == "" && strings.Contains(failure.Message(), "404") // A proxy is starting.
 	}
 	return reason == "OVERLOADED"
 }

@@ -17,10 +17,12 @@ const TIMEOUT_MS = 15_000
 const PATIENCE_MS = 120_000
 
 function isRetryable (error) {
-  const { UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, CANCELLED } = grpc.status
+  const { UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, CANCELLED, UNIMPLEMENTED } = grpc.status
   const [reason] = error.metadata?.get('quorumlog-reason') ?? []
   // Without a reason, a proxy has cut the call off.
   if ([INTERNAL, CANCELLED].includes(error.code)) return !reason
+  // A proxy is starting.
+  if (error.code === UNIMPLEMENTED) return !reason && error.details.includes('404')
   return [UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED].includes(error.code) || reason === 'OVERLOADED'
 }
 

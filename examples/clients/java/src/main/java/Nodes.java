@@ -49,7 +49,7 @@ final class Nodes {
                 Status status = Status.fromThrowable(error);
                 Metadata trailers = Status.trailersFromThrowable(error);
                 String reason = trailers == null ? null : trailers.get(REASON);
-                if (!isRetryable(status.getCode(), reason) || System.nanoTime() - respondedNs > PATIENCE_NS) {
+                if (!isRetryable(status, reason) || System.nanoTime() - respondedNs > PATIENCE_NS) {
                     throw status.asRuntimeException(trailers);
                 }
                 current = (current + 1) % channels.size();
@@ -63,10 +63,12 @@ final class Nodes {
         respondedNs = System.nanoTime();
     }
 
-    private static boolean isRetryable(Status.Code code, String reason) {
-        return switch (code) {
+    private static boolean isRetryable(Status status, String reason) {
+        return switch (status.getCode()) {
             case UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED -> true;
             case INTERNAL, CANCELLED -> reason == null; // A proxy has cut the call off.
+            // A proxy is starting.
+            case UNIMPLEMENTED -> reason == null && String.valueOf(status.getDescription()).contains("404");
             default -> "OVERLOADED".equals(reason);
         };
     }
