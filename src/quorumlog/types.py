@@ -425,3 +425,17 @@ RecordLike = RecordData | Buffer | tuple[Buffer | str | None, Buffer | None]
 
 ValueItem: TypeAlias = RecordData[V] | tuple[Buffer | str | None, V | None] | V
 """Like ``RecordLike``, with a value that a codec encodes."""
+
+
+def without_losses(offsets: range, losses: Iterable[range]) -> list[range]:
+    """The parts of ``offsets`` that no recovery has skipped. ``losses`` are in order."""
+    parts, start = [], offsets.start
+    for loss in losses:
+        parts.append(range(start, min(loss.start, offsets.stop)))
+        start = max(start, loss.stop)
+    parts.append(range(start, offsets.stop))
+    return [part for part in parts if part]
+
+
+def count_without_losses(offsets: range, losses: Iterable[range]) -> int:
+    return sum(map(len, without_losses(offsets, losses)))

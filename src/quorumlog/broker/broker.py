@@ -852,7 +852,8 @@ class Broker:
                 raise OutcomeUnknown(
                     f"the deletion was not committed within {_COMMIT_TIMEOUT_S:g} s: {SLOW_COMMIT}"
                 ) from None
-            log_deletion(f"{topic}/{partition}", led.group, start, offset, "trim")
+            losses = led.machine.client_state.lost_offsets
+            log_deletion(f"{topic}/{partition}", led.group, range(start, offset), losses, "trim")
             self._controller.retention_loop.trigger()
         return led.readable[0]
 

@@ -42,7 +42,7 @@ from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import NodeId, Offset, RaftGroupId
+from quorumlog.types import NodeId, Offset, RaftGroupId, count_without_losses
 
 if TYPE_CHECKING:
     from quorumlog.partition.record_counts import RecordCounts
@@ -347,8 +347,9 @@ class RetentionReconciler:
                 deleted = [each for each in segments if first < each.next_offset <= offset]
                 size_bytes = sum(segment.size_bytes for segment in deleted)
                 reason = ",".join(each.value for each in expired.reasons)
-                self.partitions.cleaned.expired_records += offset - first
-                log_deletion(name, replica.group, first, offset, reason, bytes=size_bytes)
+                offsets, losses = range(first, offset), machine.client_state.lost_offsets
+                self.partitions.cleaned.expired_records += count_without_losses(offsets, losses)
+                log_deletion(name, replica.group, offsets, losses, reason, bytes=size_bytes)
 
         outcome.add_done_callback(ended)
 
@@ -356,19 +357,19 @@ class RetentionReconciler:
 def log_deletion(
     partition: str,
     group: RaftGroupId,
-    first_offset: int,
-    next_offset: int,
+    offsets: range,
+    losses: Sequence[range],
     reason: str,
     **more: int,
 ) -> None:
-    """Log at the leader that the records ``[first_offset, next_offset)`` were deleted."""
+    """Log at the leader that the records at ``offsets`` were deleted."""
     _log.info(
         "records_deleted",
         partition=partition,
         group=group,
-        first_offset=first_offset,
-        next_offset=next_offset,
-        records=next_offset - first_offset,
+        first_offset=offsets.start,
+        next_offset=offsets.stop,
+        records=count_without_losses(offsets, losses),
         reason=reason,
         **more,
     )

@@ -80,9 +80,8 @@ async def _positions(client: "AsyncClient", topic: str) -> list[Position]:
     for name, offsets in checkpoints.items():
         for partition, (each, unread) in counts.items():
             offset = offsets.get(partition)
-            done = each.start if offset is None else offset
-            lag = unread[offset or 0]
-            deleted = max(each.start - done, 0)
+            lag = unread[offset or 0].records
+            deleted = 0 if offset is None else unread[offset].deleted
             positions.append(Position(name, partition, offset, each.start, each.end, lag, deleted))
     return positions
 

@@ -37,7 +37,7 @@ from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import Buffer
+from quorumlog.types import LOSS_JUMP, Buffer
 
 _log = get_logger(__name__)
 
@@ -291,4 +291,6 @@ async def _fetch(topics: Topics, source: Source, offset: int) -> Fetched:
 
 def warn_of_deletion(source: Source, records: int) -> None:
     partition = f"{source.topic}/{source.partition}"
-    _log.warning("queue_records_deleted", partition=partition, records=records)
+    # So many may include the offsets that a recovery has skipped, which only the leader knows.
+    unit = "records" if records < LOSS_JUMP else "offsets"
+    _log.warning("queue_records_deleted", partition=partition, **{unit: records})

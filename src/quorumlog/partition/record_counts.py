@@ -39,12 +39,13 @@ from quorumlog.partition.uploaded import (
     aborted_of,
     end_of_holes,
     is_full,
+    losses_of,
     stable_offset_of,
     start_of,
 )
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import PAGE_BYTES, Offset
+from quorumlog.types import PAGE_BYTES, Offset, without_losses
 
 
 class Unread(NamedTuple):
@@ -78,6 +79,7 @@ class RecordCounts:
         self._until_s = until_s
         self._end = stable_offset_of(replica)
         self._holes_before = end_of_holes(replica)
+        self._losses = losses_of(replica)
         # Taken before any read, during which the partition may forget aborted ranges.
         aborted = aborted_of(replica)
         self._is_aborted: IsAborted = (lambda _: False) if aborted is None else aborted.has_batch
@@ -100,7 +102,7 @@ class RecordCounts:
                 oldest = block if block.records else oldest
                 later_records += block.records
                 earlier = await anext(blocks, None)
-                block = earlier or Block.full(range(start, block.offsets.start))
+                block = earlier or self._estimate(range(start, block.offsets.start))
             runs = await self._runs(block, offset)
             first = runs or (await self._runs(oldest, 0) if oldest else ())
             records = later_records + sum(map(len, runs))
@@ -161,6 +163,11 @@ class RecordCounts:
         if machine.counted is None:
             machine.counted = CountedBlocks()
         return machine.counted
+
+    def _estimate(self, offsets: range) -> Block:
+        """For offsets that cannot be counted: each has a record, unless it was skipped."""
+        runs = without_losses(offsets, self._losses)
+        return Block(offsets, sum(map(len, runs)), 0, runs)
 
     def _may_read(self) -> bool:
         self.is_late |= asyncio.get_running_loop().time() >= self._until_s
@@ -245,7 +252,7 @@ class RecordCounts:
 
     async def _runs(self, block: Block, offset: int) -> Sequence[range]:
         """The offsets of the records of ``block`` from ``offset`` on. Where that is not known,
-        each offset counts."""
+        each offset counts that was not skipped."""
         log = self._replica.log
         offsets = range(max(block.offsets.start, offset), block.offsets.stop)
         runs = block.runs
@@ -257,5 +264,5 @@ class RecordCounts:
             again = await self._download(offsets)
             runs = again.runs if again is not None and again.offsets == offsets else None
         if runs is None:
-            runs = (offsets,)
+            runs = without_losses(offsets, self._losses)
         return [range(max(it.start, offset), it.stop) for it in runs if it and it.stop > offset]

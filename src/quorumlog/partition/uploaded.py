@@ -49,7 +49,7 @@ from quorumlog.partition.values import Isolation
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import together
-from quorumlog.types import LOSS_JUMP, PAGE_BYTES, Offset
+from quorumlog.types import LOSS_JUMP, LOSS_STEP, PAGE_BYTES, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.reading.aborted import AbortedRanges
@@ -83,11 +83,9 @@ def lowest_position_of(replica: Replica) -> int:
     """The lowest offset from which a reader misses no deleted record. It is below the start if the
     last deleted offsets are those that a recovery has skipped."""
     position: int = start_of(replica)
-    machine = replica.state_machine
-    if isinstance(machine, PartitionMachine):
-        for loss in reversed(machine.client_state.lost_offsets):
-            if position - 1 in loss:
-                position = loss.start
+    for loss in reversed(losses_of(replica)):
+        if position - 1 in loss:
+            position = loss.start
     return position
 
 
@@ -123,9 +121,19 @@ def end_of_holes(replica: Replica) -> int:
     return max(compaction.compacted_to, compaction.scavenged_to, purge_to, aborted_to)
 
 
+def losses_of(replica: Replica) -> list[range]:
+    """The offsets that recoveries and repairs have skipped, in order."""
+    machine = replica.state_machine
+    return machine.client_state.lost_offsets if isinstance(machine, PartitionMachine) else []
+
+
 def is_full(replica: Replica, offsets: range) -> bool:
     """Whether each of ``offsets`` has a record, as far as the state of the partition tells."""
-    return not offsets or (offsets.start >= end_of_holes(replica) and len(offsets) < LOSS_JUMP)
+    # A loss is long, and ends at a multiple of the step.
+    may_be_lost = (
+        len(offsets) >= LOSS_JUMP or offsets.start // LOSS_STEP < offsets.stop // LOSS_STEP
+    )
+    return not offsets or (offsets.start >= end_of_holes(replica) and not may_be_lost)
 
 
 async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> None:

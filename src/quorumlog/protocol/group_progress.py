@@ -36,10 +36,11 @@ class PartitionProgress:
             self.pending += len(states)
             self.delivered += sum(each[HOLDER] in members for each in states if each[HOLDER])
 
-    def deleted(self, start: int) -> int:
-        """The offsets that were deleted before a consumer group has read them, if the partition
-        begins at ``start``. Compaction leaves the start where it is, and a redrive skips them."""
-        return max(start - self.position, 0) if self.is_committed and self.end is None else 0
+    def deleted(self, before_start: int) -> int:
+        """The records that were deleted before a consumer group has read them, if ``before_start``
+        were between ``position`` and the start of the partition. Compaction leaves the start where
+        it is, and a redrive skips them."""
+        return before_start if self.is_committed and self.end is None else 0
 
     def lag(self, start: int, unread: int) -> int:
         """The records that are not finished, if the partition begins at the offset ``start``, and

@@ -15,11 +15,17 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.peer_calls import PeerCalls
-from quorumlog.partition.uploaded import is_full, stable_offset_of, start_of, timestamp_of
+from quorumlog.partition.uploaded import (
+    is_full,
+    losses_of,
+    stable_offset_of,
+    start_of,
+    timestamp_of,
+)
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, count_without_losses
 
 Position = tuple[RaftGroupId, int]
 """A partition, and an offset in it."""
@@ -33,17 +39,23 @@ class Backlog(NamedTuple):
 
     The partition has the offsets ``[start, end)``. ``age_ms`` is the age of the first record from
     the reader's position on, or 0 if there is none. ``holes`` is the number of offsets from that
-    position on that have no record.
+    position on that have no record. ``skipped`` is the number of those before ``start`` that a
+    recovery has given up.
     """
 
     start: int
     end: int
     age_ms: int
     holes: int = 0
+    skipped: int = 0
 
     def records_from(self, position: int) -> int:
         """The number of records. ``position`` is the one that was asked for."""
         return max(self.end - max(position, self.start), 0) - self.holes
+
+    def deleted_from(self, position: int) -> int:
+        """The number of records that were deleted from that position on."""
+        return max(self.start - position - self.skipped, 0)
 
 
 async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[Position, Backlog]:
@@ -60,6 +72,7 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
         if group == METADATA_GROUP or replica is None or not replica.serving:
             continue
         start, end = start_of(replica), stable_offset_of(replica)
+        losses = losses_of(replica)
         counted: Mapping[int, tuple[int, int]] = {}
         if not is_full(replica, range(max(min(offsets), start), end)):
             # Imported here, because most nodes count nothing.
@@ -70,11 +83,16 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
         for offset in offsets:
             await defer_if_long(Work.REQUEST)
             unread = range(max(offset, start), end)
-            records, first = counted.get(offset, (len(unread), unread.start))
+            estimate = count_without_losses(unread, losses), unread.start
+            records, first = counted.get(offset, estimate)
+            deleted = range(offset, start)
+            skipped = len(deleted) - count_without_losses(deleted, losses)
             # A damaged record only leaves its position out. Consumers and the scrubber report it.
             with suppress(QuorumlogError, OSError):
                 age_ms = host.clock.wall_ms() - await timestamp_of(replica, first) if records else 0
-                backlogs[group, offset] = Backlog(start, end, max(age_ms, 0), len(unread) - records)
+                backlogs[group, offset] = Backlog(
+                    start, end, max(age_ms, 0), len(unread) - records, skipped
+                )
     return backlogs
 
 
@@ -87,7 +105,9 @@ async def backlogs_at(
         request.positions.add(group=group, offset=offset)
     reply = await calls.ask_node("Backlogs", request, node)
     return {
-        (entry.group, entry.offset): Backlog(entry.start, entry.end, entry.age_ms, entry.holes)
+        (entry.group, entry.offset): Backlog(
+            entry.start, entry.end, entry.age_ms, entry.holes, entry.skipped
+        )
         for entry in reply.backlogs
     }
 

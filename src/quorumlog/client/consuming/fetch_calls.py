@@ -260,21 +260,21 @@ class FetchCalls:
 
     async def unread_counts(
         self, topic: str, positions: Callable[[int], Collection[int]]
-    ) -> dict[int, tuple[OffsetRange, dict[int, int]]]:
-        """Return the offsets of each partition, and the number of records from each offset on
-        that ``positions`` returns for it."""
+    ) -> "dict[int, tuple[OffsetRange, dict[int, Unread]]]":
+        """Return the offsets of each partition, and what follows each offset that ``positions``
+        returns for it."""
 
-        async def work(layout: TopicLayout) -> dict[int, tuple[OffsetRange, dict[int, int]]]:
+        async def work(layout: TopicLayout) -> "dict[int, tuple[OffsetRange, dict[int, Unread]]]":
             lists = self._lists(topic, layout.id)
             slots = asyncio.Semaphore(PARALLEL_CALLS)
 
             async def count(
                 at: int, listed: pb.ListOffsetsResponse
-            ) -> tuple[OffsetRange, dict[int, int]]:
+            ) -> "tuple[OffsetRange, dict[int, Unread]]":
                 async with slots:
                     found = await lists.unread(at, listed, positions(at))
                 offsets = OffsetRange(listed.log_start_offset, listed.high_watermark)
-                return offsets, {position: each.records for position, each in found.items()}
+                return offsets, found
 
             answers = await self.list_all(topic, layout, "earliest")
             counted = await asyncio.gather(*(count(*each) for each in answers.items()))

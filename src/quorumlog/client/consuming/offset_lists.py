@@ -9,14 +9,16 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.types import Start
+from quorumlog.types import Start, count_without_losses
 
 
 class Unread(NamedTuple):
-    """The number of records from some offset on, and the offset of the first of them."""
+    """The number of records from some offset on, and the offset of the first of them.
+    ``deleted`` were between that offset and the start of the partition."""
 
     records: int
     first_offset: int
+    deleted: int
 
 
 class OffsetLists:
@@ -70,10 +72,11 @@ class OffsetLists:
     ) -> dict[int, Unread]:
         """Return what follows each of ``positions``. ``listed`` is a response for the partition.
         Its leader is asked again only if it may have fewer records than offsets."""
-        found = {}
+        found, losses = {}, [range(loss.start, loss.end) for loss in listed.losses]
         for position in positions:
             offsets = range(max(position, listed.log_start_offset), listed.high_watermark)
-            found[position] = Unread(len(offsets), offsets.start)
+            deleted = count_without_losses(range(position, listed.log_start_offset), losses)
+            found[position] = Unread(count_without_losses(offsets, losses), offsets.start, deleted)
         behind = [position for position, each in found.items() if each.records]
         if behind and listed.may_have_holes:
             request = pb.ListOffsetsRequest(
@@ -84,9 +87,8 @@ class OffsetLists:
             )
             for position, each in (await self._call(partition, request)).unread.items():
                 # Records may have been appended since `listed`.
-                found[position] = Unread(
-                    min(each.records, found[position].records), each.first_offset
-                )
+                records = min(each.records, found[position].records)
+                found[position] = Unread(records, each.first_offset, found[position].deleted)
         return found
 
     async def _call(self, partition: int, request: pb.ListOffsetsRequest) -> pb.ListOffsetsResponse:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Generic
 
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
-from quorumlog.client.consuming.fetch_calls import fetch_request
+from quorumlog.client.consuming.fetch_calls import fetch_request, losses_in
 from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
@@ -53,7 +53,7 @@ from quorumlog.runtime.cursor import Position
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tracing import hooks
-from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V
+from quorumlog.types import LOSS_STEP, MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V, count_without_losses
 
 if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
@@ -159,6 +159,8 @@ class PartitionReader(Generic[V]):
         self._released_offset = offset
         self._removed: dict[int, int] = {}
         """The end of each range of removed offsets around the pages, by its start."""
+        self._losses: list[range] = []
+        self._losses_known_to = 0
         self._space_freed: asyncio.Future[None] | None = None
         self._clock = services.nodes.clock
         self._metrics = services.nodes.metrics
@@ -190,7 +192,30 @@ class PartitionReader(Generic[V]):
         """The offsets after the position, while any are to come. Any thread may read this."""
         if self.account.is_closed or (self.ended and self.next_offset >= self._fetched_offset):
             return None
-        return max(self.high_watermark - self.next_offset, 0)
+        if self._lacks_losses:
+            return None
+        return count_without_losses(range(self.next_offset, self.high_watermark), self._losses)
+
+    @property
+    def _lacks_losses(self) -> bool:
+        """Whether the lag in the metrics may include offsets that a recovery has skipped. Those end
+        at a multiple of ``LOSS_STEP``."""
+        if self._metrics is None:
+            return False
+        known_to = max(self._losses_known_to, self.next_offset)
+        return known_to // LOSS_STEP < self.high_watermark // LOSS_STEP
+
+    async def _learn_losses(self) -> None:
+        if not self._lacks_losses:
+            return
+        from quorumlog.client.consuming.offset_lists import OffsetLists
+
+        calls = self._services.leader_calls
+        lists = OffsetLists(calls, self.topic, self._topic_id, self._silence_limit_s)
+        with suppress(QuorumlogError):  # a metric must not end the reader
+            listed = await lists.find(self.partition, "latest")
+            self._losses = losses_in(listed)
+            self._losses_known_to = listed.high_watermark
 
     def note_delivered(self, page: RecordPage[V]) -> None:
         """A cursor gets ``page`` for the first time. Count it, and make room for the next."""
@@ -332,6 +357,7 @@ class PartitionReader(Generic[V]):
         try:
             while not self.ended:
                 asked_s, unanswered = self._clock.time(), node.unanswered
+                await self._learn_losses()
                 while not self.account.wants_more:
                     self._space_freed = asyncio.get_running_loop().create_future()
                     await self._space_freed
@@ -349,8 +375,9 @@ class PartitionReader(Generic[V]):
                     # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
                     read = self._fetch if is_older and not self._has_failed else self._consume
                     if await read(address, size_bytes):
-                        return not self.ended
-            return False
+                        break
+            await self._learn_losses()
+            return not self.ended
         except OutcomeUnknown:
             node.unanswered += 1
             raise
@@ -486,6 +513,7 @@ class PartitionReader(Generic[V]):
             and not self.ended
             and self.account.ready_bytes < self._max_unread_bytes
             and not self.account.has_more_than_its_share
+            and not self._lacks_losses
         )
 
     def _accept(self, response: pb.FetchResponse) -> bool:

@@ -50,7 +50,6 @@ from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
     OffsetOutOfRange,
-    PartitionOutOfRange,
     PermissionDenied,
     StorageError,
     Unavailable,
@@ -76,7 +75,7 @@ from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.types import Start
+from quorumlog.types import Start, count_without_losses, without_losses
 
 Kind = Literal["consumer", "queue"]
 
@@ -105,6 +104,16 @@ class _DeadRange(NamedTuple):
     layout: TopicLayout
     offsets: range
     revision: int
+
+
+def _first_of(offsets: range, count: int | None, losses: Sequence[range]) -> range:
+    """The beginning of ``offsets`` with ``count`` that no recovery has skipped. None: all."""
+    if count is not None:
+        for part in without_losses(offsets, losses):
+            if count <= len(part):
+                return range(offsets.start, part.start + count)
+            count -= len(part)
+    return offsets
 
 
 async def list_groups(services: GroupServices) -> dict[str, Kind]:
@@ -214,7 +223,7 @@ class Group:
             progress.delivered,
             waiting,
             is_blocked=is_blocked,
-            deleted=progress.deleted(start) if kind == "consumer" else 0,
+            deleted=progress.deleted(unread.deleted) if kind == "consumer" else 0,
         )
 
     async def _append_time_ms(
@@ -266,10 +275,10 @@ class Group:
         """
         kind, table = await self._table()
         layout = await self._services.layout(topic)
-        sources = sources_of(topic, layout)
         for partition in partitions or ():
             if not 0 <= partition < layout.partitions:
-                raise PartitionOutOfRange(topic, partition, layout.partitions)
+                layout = await self._services.readers.routes.layout_with(topic, partition)
+        sources = sources_of(topic, layout)
         wanted = sources if partitions is None else [sources[at] for at in sorted(set(partitions))]
         stored = await StoredGroup.read(table)
         resets = []
@@ -527,14 +536,15 @@ class Group:
             dead = await self._dead_range(table, topic)
             if dead is None or not dead.offsets:
                 return 0
-            offsets = dead.offsets[:count]
+            losses = await self._services.fetches.lost_offsets(dead.source.topic, 0, dead.layout.id)
+            offsets = _first_of(dead.offsets, count, losses)
             key = f"{keys.REDRIVE}{dead.source}"
             transaction = table.transaction().if_revision(key, dead.revision)
             if not dead.revision:  # the first redrive
                 transaction.put(position_key(dead.source), b"%d" % offsets.start)
             with suppress(ComparisonFailed):  # another redrive was faster
                 await transaction.put(key, b"%d" % offsets.stop).commit()
-                return len(offsets)
+                return count_without_losses(offsets, losses)
 
 
 class SyncGroup(Handle):

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 
 from quorumlog.client.admin.cluster import topic_messages
+from quorumlog.client.consuming.offset_lists import Unread
 from quorumlog.client.groups.admin import TABLES, Kind, groups_among
 from quorumlog.client.groups.joining import position_key
 from quorumlog.client.groups.shared import list_shared
@@ -92,11 +93,13 @@ async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> Topi
     return TopicConsumers(tuple(consumers), not search.missing)
 
 
-def _lag(progress: _Progress, counts: Mapping[int, tuple[OffsetRange, Mapping[int, int]]]) -> int:
+def _lag(
+    progress: _Progress, counts: Mapping[int, tuple[OffsetRange, Mapping[int, Unread]]]
+) -> int:
     lag = 0
     for partition, (offsets, unread) in counts.items():
         each = progress.get(partition, _NOT_BEGUN)
-        lag += each.lag(offsets.start, unread[each.position])
+        lag += each.lag(offsets.start, unread[each.position].records)
     return lag
 
 

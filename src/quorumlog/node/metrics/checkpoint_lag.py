@@ -96,7 +96,7 @@ class CheckpointLagMetrics:
             backlog = backlogs.get((group, offset))
             if backlog is not None:
                 records = backlog.records_from(offset)
-                deleted = max(backlog.start - offset, 0)
+                deleted = backlog.deleted_from(offset)
                 lags.append(_Lag(deleted, backlog.age_ms / 1000, records, (name, topic)))
         return lags
 

@@ -94,7 +94,7 @@ class _Lag:
         # A queue at its limit blocks a partition only if that has further records.
         self.blocked += progress.is_blocked and records > progress.pending
         if not self.is_queue:
-            self.deleted += progress.deleted(backlog.start)
+            self.deleted += progress.deleted(backlog.deleted_from(progress.position))
 
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""

@@ -432,20 +432,22 @@ class BacklogsRequest(_message.Message):
 class BacklogsReply(_message.Message):
     __slots__ = ("backlogs",)
     class Backlog(_message.Message):
-        __slots__ = ("group", "offset", "start", "end", "age_ms", "holes")
+        __slots__ = ("group", "offset", "start", "end", "age_ms", "holes", "skipped")
         GROUP_FIELD_NUMBER: _ClassVar[int]
         OFFSET_FIELD_NUMBER: _ClassVar[int]
         START_FIELD_NUMBER: _ClassVar[int]
         END_FIELD_NUMBER: _ClassVar[int]
         AGE_MS_FIELD_NUMBER: _ClassVar[int]
         HOLES_FIELD_NUMBER: _ClassVar[int]
+        SKIPPED_FIELD_NUMBER: _ClassVar[int]
         group: int
         offset: int
         start: int
         end: int
         age_ms: int
         holes: int
-        def __init__(self, group: _Optional[int] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., age_ms: _Optional[int] = ..., holes: _Optional[int] = ...) -> None: ...
+        skipped: int
+        def __init__(self, group: _Optional[int] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., age_ms: _Optional[int] = ..., holes: _Optional[int] = ..., skipped: _Optional[int] = ...) -> None: ...
     BACKLOGS_FIELD_NUMBER: _ClassVar[int]
     backlogs: _containers.RepeatedCompositeFieldContainer[BacklogsReply.Backlog]
     def __init__(self, backlogs: _Optional[_Iterable[_Union[BacklogsReply.Backlog, _Mapping]]] = ...) -> None: ...
