@@ -89,6 +89,7 @@ LOST_COMMITS: Final = (
     "match its outputs"
 )
 LOST_OUTPUTS: Final = (
-    "outputs of committed transactions: resend them or reset the group that wrote them"
+    "outputs of committed transactions: resend them with a plain producer or reset the group that "
+    "wrote them"
 )
 LOST_ENDS: Final = "commits that have reached only some partitions: resend their missing records"

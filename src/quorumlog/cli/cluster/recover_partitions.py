@@ -110,6 +110,8 @@ def _fate(step: "PartitionRecovery") -> str:
     if step.loss == "nothing":
         return f"{source}, which has every acknowledged record"
     what = "later changes" if step.is_table else f"records from offset {step.end_offset} on"
+    if not step.last_write_ms:  # it has only the batches of elections, which take no new time
+        return f"{source}, which is empty; may lose the {what}"
     return f"{source}, last written {local_time(step.last_write_ms)}; may lose the {what}"
 
 
@@ -167,8 +169,13 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
         "stop the writers that were fenced, and restart those that remember a version"
     )
     yield (
+        "a consumer whose checkpoint is lost begins at its `start` again, and with latest it skips "
+        "records: stop it, and after the recovery use `quorumlog checkpoint set`"
+    )
+    yield (
         "exactly-once groups, append_once and outboxes do not write their lost outputs again: "
-        "resend those"
+        "resend those with a plain producer. append_once still knows their ids, and takes them "
+        "only under new ids"
     )
 
 
@@ -184,6 +191,7 @@ def _table_consequences(table: str) -> Iterator[str]:
             "and exactly-once outputs are written twice. To avoid that, stop the consumers first, "
             "and after the recovery reset the offsets to match the outputs"
         )
+        yield _without_offsets(table)
     else:
         yield (
             f"the records that lost transactions of {table} have appended to topics remain, so "
@@ -192,6 +200,23 @@ def _table_consequences(table: str) -> Iterator[str]:
     yield (
         "revisions and lock tokens jump ahead, watches stop with an error, and leases cannot be "
         "renewed. A lock that was granted in the lost time is forgotten: stop its holder"
+    )
+
+
+def _without_offsets(table: str) -> str:
+    """What happens if the first commit of a group is lost too."""
+    if table == SHARED_GROUPS:
+        return (
+            "a Kafka group that has no committed offset left skips its unread records by default. "
+            "Stop its consumers first. After the recovery, commit its offsets with a Kafka admin "
+            "client, or set auto.offset.reset=earliest"
+        )
+    _, _, name = table.partition(".")
+    reset = command_line("quorumlog group reset {} --topic TOPIC --to earliest", name)
+    return (
+        f"if {_readers_in(table)} has no committed offset left, a consumer that starts at latest "
+        "skips the unread records. Stop the consumers first, and after the recovery run "
+        f"`{reset}` for each topic, or name an offset or a time"
     )
 
 

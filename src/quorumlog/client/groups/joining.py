@@ -47,6 +47,7 @@ from quorumlog.errors import (
     RevisionCompacted,
     Unavailable,
     UnknownTopic,
+    UnreviewedLoss,
 )
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import CommitNote, encode_note, note_key
@@ -54,6 +55,7 @@ from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.names import MAX_GROUP_CHARACTERS, check_name
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
+from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Start
@@ -176,8 +178,9 @@ async def check_kind(
 
     Both exist if they were created at the same moment. Neither may then lock the other out.
     """
-    has_other = await services.find(other_table + group) is not None
-    if has_other and await services.find(own_table + group) is None:
+    # Its own table first, because only a majority of the metadata can confirm an absence.
+    is_new = await services.find(own_table + group) is None
+    if is_new and await services.find(other_table + group) is not None:
         raise InvalidArgument(f"group {group!r} is {other}: use another name")
 
 
@@ -299,8 +302,12 @@ async def store_starts(
     }
     stored = await table.get_many(first_keys) if first_keys else {}
     for key, (topic, layout) in first_keys.items():
-        if key not in stored and await _claim_start(table, lease, topic, layout):
-            first = "earliest" if topic in later else start
+        if key in stored:
+            continue
+        first = "earliest" if topic in later else start
+        if first != "earliest":
+            await _check_no_loss(services, table.name, topic)
+        if await _claim_start(table, lease, topic, layout):
             try:
                 # This key exists while clients of Kafka's protocol are members of the group.
                 if await table.get(keys.KAFKA_MEMBERS) is None:
@@ -311,6 +318,19 @@ async def store_starts(
                 if finder is None or not finder.drops(topic, error):
                     raise
                 await table.delete(f"{keys.STARTING}{_first_source(topic, layout)}")
+
+
+async def _check_no_loss(services: GroupServices, table: str, topic: str) -> None:
+    """Raise UnreviewedLoss if the group may have had positions in ``topic`` before a recovery."""
+    if (await services.topic_config(table)).loss_guard:
+        _, _, group = table.partition(".")
+        reset = command_line("quorumlog group reset {} --topic {} --to earliest", group, topic)
+        turn_off = command_line("quorumlog topic alter {} --loss-guard off", table)
+        raise UnreviewedLoss(
+            f"a recovery of {table!r} may have lost the committed offsets in {topic!r}, so this "
+            f"consumer's start could skip records: run `{reset}`, or name an offset or a time "
+            f"there. Then run `{turn_off}`"
+        )
 
 
 async def _later_topics(
