@@ -22,17 +22,31 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.testing.ports import reserve_port, text_of
 from support.waiting import wait_for
 
-PROXIES: Final = ("nginx, TCP", "nginx, HTTP/2", "HAProxy, TCP", "HAProxy, HTTP/2", "Traefik, HTTP/2")
+PROXIES: Final = (
+    "nginx, TCP",
+    "nginx, HTTP/2",
+    "HAProxy, TCP",
+    "HAProxy, HTTP/2",
+    "Traefik, HTTP/2",
+)
 """The headings of the configurations."""
 
 _PAGE: Final = Path(__file__).parents[2] / "docs/operations/proxies.md"
 _TRAEFIK: Final = Path(__file__).parents[2] / ".cache/traefik/bin"
-_RAISED_LIMITS: Final = r".*(client_max_body_size|max.concurrent.streams|maxConcurrent|http-reuse).*\n"
+_RAISED_LIMITS: Final = (
+    r".*(client_max_body_size|max.concurrent.streams|maxConcurrent|http-reuse).*\n"
+)
 
 
 @contextmanager
 def running_proxy(
-    kind: str, servers: Sequence[str], tls: Tls | None = None, edit: Callable[[str], str] = str, *, http_addresses: Sequence[str] = (), address: str = ""
+    kind: str,
+    servers: Sequence[str],
+    tls: Tls | None = None,
+    edit: Callable[[str], str] = str,
+    *,
+    http_addresses: Sequence[str] = (),
+    address: str = "",
 ) -> Iterator[str]:
     """Yield the address of one of ``PROXIES`` in front of up to three ``servers``. The test is
     skipped if the program is missing.
@@ -159,5 +173,7 @@ def _traefik(text: str, folder: Path) -> list[str]:
 
 
 def _find(program: str) -> str:
-    path = shutil.which(program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin", str(_TRAEFIK)]))
+    path = shutil.which(
+        program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin", str(_TRAEFIK)])
+    )
     return path or pytest.skip(f"{program} is not installed")
