@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from quorumlog.access.callers import Caller
 from quorumlog.access.gate import Gate
+from quorumlog.admin.metadata_commands import catch_up
 from quorumlog.admin.topics import TopicAdmin
 from quorumlog.api.convert import (
     node_message,
@@ -364,8 +365,11 @@ class AdminService:
         self, request: quorumlog_pb2.MetadataRequest, caller: Caller
     ) -> quorumlog_pb2.Metadata:
         """Return the nodes, and the leader of each partition as far as this node knows it. Clients
-        route their requests by this, so no other node is asked."""
+        route their requests by this, so no other node is asked, except to confirm an absence."""
         metadata = self._broker.metadata
+        is_current = None
+        if any(metadata.partition_count(name) < request.min_partitions for name in request.topics):
+            is_current = await catch_up(self._broker)
         view = self._broker.cluster_status()
         names = sorted(set(request.topics)) or [topic.name for topic in metadata.topics()]
         return quorumlog_pb2.Metadata(
@@ -382,6 +386,7 @@ class AdminService:
             restored=_restore_message(metadata.restored),
             feature_level=level_text(metadata.level),
             responder=self._broker.node_id,
+            is_current=is_current,
         )
 
     async def TransferLeadership(

@@ -5,11 +5,12 @@ that a program runs for a ``file:`` address (``local/node/lone_node.py``). For t
 this module loads neither gRPC, TLS nor gossip.
 """
 
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.access.gate import Gate
 from quorumlog.access.quotas.tenants import Tenants
+from quorumlog.admin.metadata_commands import confirm_absence
 from quorumlog.admin.topic_guard import TopicGuard
 from quorumlog.admin.topics import TopicAdmin
 from quorumlog.api.admin_service import AdminService, AskProblems
@@ -59,7 +60,15 @@ class Services(MethodTable):
         ``problems`` asks nodes for the conditions that need an operator."""
         tenants = Tenants(gate, broker.known_metadata)
         node = f"node {name} (release {release})"
-        super().__init__(gate, requests, node, tenants, broker.admission, broker.response_memory)
+        super().__init__(
+            gate,
+            requests,
+            node,
+            tenants,
+            broker.admission,
+            broker.response_memory,
+            partial(confirm_absence, broker),
+        )
         self._broker = broker
         self.limits = limits
         relay = LeaderRelay(broker, calls)

@@ -10,6 +10,7 @@ none can leave out a check. Each call takes these steps:
 5. The request waits for its turn, if quotas limit its rates.
 6. It waits while the node is overloaded (``runtime/admission.py``), unless it is vital.
 7. The handler runs. The outcome is counted, and audited if the rule says so.
+8. An error for a missing topic or partition is sent only if the metadata is up to date.
 
 A stream repeats steps 3 to 5 for each request, and one that carries unary calls also step 6.
 
@@ -22,7 +23,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from google.protobuf.descriptor import Descriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError
@@ -38,7 +39,7 @@ from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Rece
 from quorumlog.api.serving.holds import RequestAgain
 from quorumlog.api.serving.unknown_fields import decode_known
 from quorumlog.broker.response_memory import CallHold, ResponseMemory, Transfer
-from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.errors import InvalidArgument, PartitionOutOfRange, QuorumlogError, UnknownTopic
 from quorumlog.runtime.admission import MAX_WAIT_S, AdmissionControl, Ticket
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
@@ -58,6 +59,7 @@ _SMALL_RESPONSE_BYTES: Final = 16 * 1024
 """A unary response of this size costs no more memory than its call, and is not counted."""
 
 _Decode = Callable[[bytes], Any]
+_ConfirmAbsence = Callable[[UnknownTopic | PartitionOutOfRange], Awaitable[None]]
 
 _log = get_logger(__name__)
 
@@ -89,6 +91,7 @@ class Method:
         admission: AdmissionControl | None = None,
         items_field: str = "",
         memory: ResponseMemory | None = None,
+        confirm_absence: _ConfirmAbsence | None = None,
         is_stream: bool,
         is_duplex: bool,
     ) -> None:
@@ -106,6 +109,7 @@ class Method:
         self._costs = self._rule.cost
         self._admission = admission or AdmissionControl()
         self._items_field = items_field
+        self._confirm_absence = confirm_absence
         # A refusal would end a produce stream, so its handler lets the requests wait instead.
         self._carries_calls = is_duplex and not (self._rule.waits or path.endswith("ProduceStream"))
         self.is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
@@ -131,6 +135,8 @@ class Method:
                 response = await self.handler(request, caller)
             if rule.lists_topics:
                 response = call.with_visible_topics(response)
+        except (UnknownTopic, PartitionOutOfRange) as error:
+            await self._report_absence(error, caller)
         except BaseException as error:
             self._requests.count_error(self.path, reason_of(error, caller))
             raise
@@ -166,6 +172,8 @@ class Method:
             call = CheckedCall(self.gate, self.path, self._rule, caller)
             peer = self._connect(call, caller)
             await call.run(self._respond(call, connect, caller))
+        except (UnknownTopic, PartitionOutOfRange) as error:
+            await self._report_absence(error, caller)
         except Exception as error:
             # Callers end streams by cancelling them. The services count the single requests.
             reason = reason_of(error, caller)
@@ -176,6 +184,20 @@ class Method:
             count.value -= 1
             if peer is not None:
                 self._tenants.connections.leave(peer)
+
+    async def _report_absence(
+        self, error: UnknownTopic | PartitionOutOfRange, caller: Caller
+    ) -> NoReturn:
+        """Count and raise ``error``, or Unavailable if this node cannot be sure of it."""
+        try:
+            if self._confirm_absence is not None:
+                await self._confirm_absence(error)
+            raise error
+        except BaseException as sent:
+            self._requests.count_error(self.path, reason_of(sent, caller))
+            raise
+        finally:
+            del error  # its traceback has this frame, and the cycle would keep the request
 
     def _connect(self, call: CheckedCall, caller: Caller) -> Peer | None:
         """Count the connection of a client, and return it. None if the call comes from no such
@@ -318,6 +340,7 @@ class MethodTable:
         tenants: Tenants | None = None,
         admission: AdmissionControl | None = None,
         memory: ResponseMemory | None = None,
+        confirm_absence: _ConfirmAbsence | None = None,
     ) -> None:
         """``node`` names this node and its release in errors."""
         self.methods: dict[str, Method] = {}
@@ -328,6 +351,7 @@ class MethodTable:
         self.undecodable = 0
         self._memory = memory or ResponseMemory()
         self._node = node
+        self._confirm_absence = confirm_absence
         self._limit = RateLimit(_LOG_INTERVAL_S)
 
     def add(
@@ -352,6 +376,7 @@ class MethodTable:
                 memory=self._memory,
                 admission=self.admission,
                 items_field=_items_field(request),
+                confirm_absence=self._confirm_absence,
                 is_stream=method.server_streaming,
                 is_duplex=method.client_streaming,
             )

@@ -263,6 +263,7 @@ async def test_removed_nodes_do_not_count_for_the_majority_that_lacks_a_topic() 
     cluster = HookedCluster()
 
     def metadata(address: str, answer: pb.Metadata) -> None:
+        answer.ClearField("is_current")  # as before release 0.7
         for number in (4, 5, 6):
             answer.nodes.add(id=f"node{number}", address=f"node{number}:7400", standing="removed")
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.errors import UnknownTopic
+from quorumlog.errors import Unavailable, UnknownTopic
 from quorumlog.types import METADATA_GROUP
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
@@ -52,15 +52,15 @@ async def test_a_topic_is_described_although_the_first_node_is_behind() -> None:
 
 
 @simulated
-async def test_a_topic_is_unknown_although_the_leader_of_the_metadata_is_down() -> None:
+async def test_followers_that_cannot_catch_up_do_not_deny_a_topic() -> None:
     cluster = lagging_followers()
     cluster.kill("node3:7400")
     async with client_of(cluster) as client:
-        with pytest.raises(UnknownTopic):
-            await client.offset("missing", 0, "latest")
+        with pytest.raises(Unavailable):
+            await client.offset("t", 0, "latest")
         cluster.kill("node2:7400")
-        with pytest.raises(UnknownTopic):
-            await client.describe_topic("missing")
+        with pytest.raises(Unavailable):
+            await client.describe_topic("t")
 
 
 @pytest.mark.parametrize("turns", range(8))

@@ -34,6 +34,7 @@ _USES_ATTEMPTS = "The job uses an attempt. A refusal would end the call, so that
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
 
 HARMLESS = {
+    "quorumlog.v1.MetadataRequest.min_partitions": "The client asks a majority of the nodes.",
     "quorumlog.v1.JoinGroupRequest.stop": _USES_ATTEMPTS,
     "quorumlog.v1.JoinGroupRequest.Failure.retry_later": _USES_ATTEMPTS,
     "quorumlog.v1.JoinGroupRequest.Join.partition_window": "The member's window still applies.",

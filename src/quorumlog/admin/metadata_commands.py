@@ -8,15 +8,23 @@ The handlers of administrative requests call this on whichever node the client h
 ``Broker.propose_metadata`` passes the command to the metadata's leader.
 """
 
+import asyncio
 from typing import Final
 
 from google.protobuf.message import Message
 
 from quorumlog.broker.broker import Broker
-from quorumlog.errors import InvalidArgument, OutcomeUnknown
+from quorumlog.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    PartitionOutOfRange,
+    StorageError,
+    Unavailable,
+    UnknownTopic,
+)
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.capacity import within_capacity
-from quorumlog.metadata.commands import check_command, raise_for
+from quorumlog.metadata.commands import BARRIER, check_command, raise_for
 from quorumlog.metadata.levels import LEVELS, NEWEST, check_level, level_of, parse_level
 from quorumlog.metadata.model import ClusterSettings
 from quorumlog.metadata.proposer import wait_for_metadata
@@ -26,6 +34,9 @@ from quorumlog.protocol.topic_config import TopicConfig
 
 CATCH_UP_TIMEOUT_S: Final = 5.0
 """Time limit for this node to apply a committed command."""
+
+_CONFIRMATION_S: Final = 1.0
+"""Less than a client waits for ``GetMetadata``."""
 
 
 async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
@@ -51,6 +62,40 @@ async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
             "topic list` or `quorumlog cluster status`"
         )
     return result.index
+
+
+async def catch_up(broker: Broker) -> bool:
+    """Try to apply all that the metadata has committed before this call, and return whether that
+    has succeeded. Only then does a topic or a partition that this node lacks not exist."""
+    if broker.is_alone or [node.id for node in broker.metadata.nodes()] == [broker.node_id]:
+        return True  # also with a failed disk
+    try:
+        async with asyncio.timeout(_CONFIRMATION_S):
+            await apply_command(broker, BARRIER)
+    except (Unavailable, OutcomeUnknown, StorageError, TimeoutError):
+        return False
+    return True
+
+
+async def confirm_absence(broker: Broker, error: UnknownTopic | PartitionOutOfRange) -> None:
+    """Raise Unavailable if ``error``, which is final for a caller, may only mean that this node's
+    metadata is outdated."""
+    missing, partition = f"topic {error.topic!r}", 0
+    if isinstance(error, PartitionOutOfRange):
+        missing, partition = f"partition {error.partition} of {missing}", error.partition
+
+    def exists() -> bool:
+        return partition < broker.known_metadata.partition_count(error.topic)
+
+    if exists():
+        return  # the error is about an earlier topic, or from a node that has confirmed it
+    if not await catch_up(broker):
+        raise Unavailable(
+            f"it is not known whether {missing} exists: try again. In a cluster, try another "
+            "node, because this one cannot reach the metadata's leader"
+        ) from error
+    if exists():
+        raise Unavailable(f"{missing} has just been created: try again") from error
 
 
 def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None:

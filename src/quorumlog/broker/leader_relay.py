@@ -17,6 +17,7 @@ from quorumlog.broker.response_memory import (
 )
 from quorumlog.broker.translation import NO_METHODS, translated
 from quorumlog.errors import (
+    Closed,
     LogFenced,
     NotFound,
     NotLeader,
@@ -230,23 +231,29 @@ class LeaderRelay:
             data = filtered_response(found.batches, found.is_filtered, wanted)
             return Fetch(data, found.next_offset, found.log_start_offset, found.high_watermark)
 
-        fetched = await self.at_leader(
+        fetch_here = partial(
+            self._broker.fetch,
             topic,
             partition,
-            lambda: self._broker.fetch(
-                topic,
-                partition,
-                offset,
-                max_bytes,
-                max_wait_s,
-                topic_id=topic_id,
-                wanted=wanted,
-                methods=NO_METHODS,
-                hold=hold,
-            ),
-            remotely,
-            topic_id,
-            held_s=max_wait_s,
+            offset,
+            max_bytes,
+            max_wait_s,
+            topic_id=topic_id,
+            wanted=wanted,
+            methods=NO_METHODS,
+            hold=hold,
+        )
+
+        async def locally() -> Fetch:
+            try:
+                return await fetch_here()
+            except Closed:
+                # The replica has closed during the wait. A new lookup tells a deleted topic or a
+                # moved replica from the stop of this node.
+                return await fetch_here()
+
+        fetched = await self.at_leader(
+            topic, partition, locally, remotely, topic_id, held_s=max_wait_s
         )
         # Another node sends the batches as they are stored, if this one has their libraries.
         return await translated(fetched, NO_METHODS, max_bytes)

@@ -378,12 +378,9 @@ class AdminClient:
         )
         try:
             topic = await describe()
-        except UnknownTopic as unknown:
-            # That node may be behind. The one that knows the topic gets the next call.
-            try:
-                await self._routes.refresh(name)
-            except QuorumlogError:
-                raise unknown from None
+        except UnknownTopic:
+            # A node before release 0.7 may be behind. One that knows the topic gets the next call.
+            await self._leader_calls.identify(name, self._request_timeout_s)
             topic = await describe()
         return topic
 

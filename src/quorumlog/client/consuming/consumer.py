@@ -32,7 +32,6 @@ from quorumlog.errors import (
     InvalidArgument,
     InvariantViolation,
     OffsetOutOfRange,
-    PartitionOutOfRange,
     QuorumlogError,
     TopicRecreated,
 )
@@ -234,7 +233,7 @@ class Consumer(RecordSource[V]):
         )
         for partition in wanted:
             if not 0 <= partition < count:
-                raise PartitionOutOfRange(self.topic, partition, count)
+                count = (await self._services.routes.layout_with(self.topic, partition)).partitions
         starts: dict[int, Start] = {}
         for partition in wanted:
             if isinstance(self._start, Mapping):

@@ -926,9 +926,7 @@ class Producer(KeepsFormerNames, Generic[V]):
                 self._is_stale = False
                 self._services.tasks.start(self._refresh_layout(), f"layout-{self.topic}")
         if partition is not None and not 0 <= partition < self._partitions():
-            # Partitions may have been added.
-            await self._services.routes.refresh(self.topic)
-            self._use_layout(await self._services.routes.identify(self.topic))
+            self._use_layout(await self._services.routes.layout_with(self.topic, partition))
             if not 0 <= partition < self._partitions():
                 raise PartitionOutOfRange(self.topic, partition, self._partitions())
 

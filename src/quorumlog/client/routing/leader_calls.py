@@ -343,7 +343,7 @@ class LeaderCalls:
         """Ask the cluster for the layout of the topic that has this name now.
 
         Raises:
-            UnknownTopic: a majority of the nodes do not know it.
+            UnknownTopic: a node with current metadata does not know it.
             Unavailable: too few nodes responded within ``timeout_s``.
         """
         await enter_loop()

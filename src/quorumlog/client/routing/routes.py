@@ -56,13 +56,14 @@ within twice this time."""
 _log = get_logger(__name__)
 
 _GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
+_MAX_UINT32: Final = (1 << 32) - 1
 
 METADATA_TIMEOUT_S: Final = 2.0
 """Time limit of one metadata call. Then another node is tried."""
 
 UNKNOWN_TOPIC_RETRY_S: Final = 0.15
-"""If most nodes do not know a topic, they are asked again after this time: they receive a new topic
-with the next heartbeat, after its creation has returned."""
+"""Nodes before release 0.7 that do not know a topic are asked again after this time: they receive a
+new topic with the next heartbeat, after its creation has returned."""
 
 UNREACHED_S: Final = 0.25
 """For this time after a failed connection to a node, other replicas are preferred."""
@@ -188,7 +189,7 @@ class Routes:
             known = await self._refreshed(topic, avoid)
         self.check(topic, topic_id)
         if not 0 <= partition < len(known.partitions):
-            raise PartitionOutOfRange(topic, partition, len(known.partitions))
+            known = await self._topic_with(topic, partition)
         entry = known.partitions[partition]
         if entry.leader not in (None, avoid) and self._is_reachable(entry.leader):
             return entry.leader
@@ -331,6 +332,8 @@ class Routes:
         self._cluster_id = metadata.cluster_id
 
     def _unknown(self, topic: str) -> UnknownTopic:
+        """Forget a topic that does not exist, and return the error."""
+        self.forget(topic)
         known = self._newest.get(topic)
         is_foreign = known is not None and not is_of_cluster(known, self._cluster_id)
         is_restored = is_foreign and self._backup_ms is not None
@@ -370,11 +373,27 @@ class Routes:
         """Ask the cluster for the layout of ``topic``. Concurrent callers share one request.
 
         Raises:
-            UnknownTopic: a majority of the nodes do not know the topic, nor does the leader of the
-                metadata if it responds. Other nodes may be behind.
-            Unavailable: too few nodes responded.
+            UnknownTopic: a node with current metadata does not know the topic.
+            Unavailable: no node knows the topic, or can confirm its absence.
         """
         await self._refreshed(topic)
+
+    async def layout_with(self, topic: str, partition: int) -> TopicLayout:
+        """Ask the cluster for a partition that the cached layout lacks. It may have been added.
+
+        Raises PartitionOutOfRange, and as :meth:`refresh`.
+        """
+        known = await self._topic_with(topic, partition)
+        return TopicLayout(known.id, len(known.partitions))
+
+    async def _topic_with(self, topic: str, partition: int) -> _Topic:
+        min_partitions = partition + 1 if 0 <= partition < _MAX_UINT32 else 1
+        outcome = await self._fetch_metadata(topic, None, min_partitions)
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        if not 0 <= partition < len(outcome.partitions):
+            raise PartitionOutOfRange(topic, partition, len(outcome.partitions))
+        return outcome
 
     async def _refreshed(self, topic: str, avoid: str | None = None) -> _Topic:
         """``avoid`` is the address of a node to ask only after all others."""
@@ -404,11 +423,7 @@ class Routes:
         """An error is returned, not raised, because several callers wait for this task."""
         try:
             await self._nodes.choose_cluster(METADATA_TIMEOUT_S)
-            outcome = await self._fetch_metadata(topic, avoid, asks_leader=False)
-            if isinstance(outcome, UnknownTopic) and self._nodes.known > 1:
-                await asyncio.sleep(UNKNOWN_TOPIC_RETRY_S)
-                outcome = await self._fetch_metadata(topic, avoid, asks_leader=True)
-            return outcome
+            return await self._fetch_metadata(topic, avoid)
         except WrongCluster as error:
             return error
         finally:
@@ -416,16 +431,18 @@ class Routes:
             self._refreshing.pop(topic, None)
 
     async def _fetch_metadata(
-        self, topic: str, avoid: str | None, *, asks_leader: bool
+        self, topic: str, avoid: str | None, min_partitions: int = 1, *, asks_leader: bool = False
     ) -> _Topic | QuorumlogError:
-        """Ask one node after the other, until one knows ``topic`` or a majority does not.
+        """Ask one node after the other, until one knows ``topic`` with ``min_partitions``, or
+        confirms that its metadata is current.
 
-        Args:
-            asks_leader: also ask the leader of the metadata, which learns of a new topic first.
+        Nodes before release 0.7 confirm nothing. If they are the majority and lack the topic, a
+        second round decides, which ``asks_leader``: the metadata's leader learns of a topic first.
         """
         unknown = 0
         leader: str | None = None
         last_error: QuorumlogError = Unavailable("no server is known")
+        unconfirmed: Unavailable | None = None
         tried: set[str] = set()
         while candidates := [item for item in self._nodes.candidates() if item not in tried]:
             address = next((item for item in candidates if item != avoid), candidates[0])
@@ -438,30 +455,37 @@ class Routes:
             stays = address == leader or self._nodes.is_silent(address)
             try:
                 async with self._nodes.at_any(address, stays=stays):
-                    metadata = await self._ask(address, [topic])
+                    metadata = await self._ask(address, [topic], min_partitions)
             except QuorumlogError as error:
                 if not can_retry(error):
                     return error
                 last_error = error
                 continue
-            for message in metadata.topics:
-                if message.name == topic:
-                    if self._learn(metadata.cluster_id, message):
-                        return self._topics[topic]
-                    last_error = Unavailable(f"{address} does not know the new {topic!r} yet")
-                    break
+            found = next((each for each in metadata.topics if each.name == topic), None)
+            if metadata.HasField("is_current") and not metadata.is_current:
+                unconfirmed = _unconfirmed(topic, address)
+            elif found is not None:
+                if self._learn(metadata.cluster_id, found):
+                    return self._topics[topic]
+                last_error = Unavailable(f"{address} does not know the new {topic!r} yet")
+            elif metadata.is_current:
+                return self._unknown(topic)
             else:
                 unknown += self._counts(address)
             if asks_leader:
                 leader = self._nodes.address_of(metadata.leader) or leader
-        if unknown * 2 > self._nodes.known:
-            self._topics.pop(topic, None)
+        if unknown * 2 <= self._nodes.known:
+            return self._nodes.exhausted(unconfirmed or last_error)
+        if asks_leader or self._nodes.known == 1:
             return self._unknown(topic)
-        return self._nodes.exhausted(last_error)
+        await asyncio.sleep(UNKNOWN_TOPIC_RETRY_S)
+        return await self._fetch_metadata(topic, avoid, min_partitions, asks_leader=True)
 
-    async def _ask(self, address: str, topics: Sequence[str]) -> pb.Metadata:
+    async def _ask(
+        self, address: str, topics: Sequence[str], min_partitions: int = 0
+    ) -> pb.Metadata:
         """Return the metadata from one node, and cache what it says about the whole cluster."""
-        request = pb.MetadataRequest(topics=topics)
+        request = pb.MetadataRequest(topics=topics, min_partitions=min_partitions)
         metadata = await self._nodes.call_once(
             address, _GET_METADATA, request, pb.Metadata, METADATA_TIMEOUT_S
         )
@@ -483,3 +507,10 @@ class Routes:
         there, and would count twice.
         """
         return self._nodes.known == 1 or self._nodes.is_node(address)
+
+
+def _unconfirmed(topic: str, address: str) -> Unavailable:
+    return Unavailable(
+        f"{address} cannot confirm what it knows of topic {topic!r}. In a cluster, check that it "
+        "reaches a majority of the metadata's voters"
+    )

@@ -1263,13 +1263,15 @@ class Node(_message.Message):
     def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[Node, _Mapping]]] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
-    __slots__ = ("topics",)
+    __slots__ = ("topics", "min_partitions")
     TOPICS_FIELD_NUMBER: _ClassVar[int]
+    MIN_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     topics: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
+    min_partitions: int
+    def __init__(self, topics: _Optional[_Iterable[str]] = ..., min_partitions: _Optional[int] = ...) -> None: ...
 
 class Metadata(_message.Message):
-    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader", "restored", "feature_level", "responder")
+    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader", "restored", "feature_level", "responder", "is_current")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
@@ -1279,6 +1281,7 @@ class Metadata(_message.Message):
     RESTORED_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     RESPONDER_FIELD_NUMBER: _ClassVar[int]
+    IS_CURRENT_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     nodes: _containers.RepeatedCompositeFieldContainer[Node]
     topics: _containers.RepeatedCompositeFieldContainer[Topic]
@@ -1288,7 +1291,8 @@ class Metadata(_message.Message):
     restored: Restore
     feature_level: str
     responder: str
-    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ..., feature_level: _Optional[str] = ..., responder: _Optional[str] = ...) -> None: ...
+    is_current: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ..., feature_level: _Optional[str] = ..., responder: _Optional[str] = ..., is_current: bool = ...) -> None: ...
 
 class Restore(_message.Message):
     __slots__ = ("cluster_id", "backup_ms", "restore_ms")
