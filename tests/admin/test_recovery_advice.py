@@ -25,10 +25,22 @@ from quorumlog import OffsetOutOfRange, TimedOut
 from quorumlog.cli.checkpoint import _positions
 from quorumlog.cli.cluster.recover_partitions import _plan_lines
 from quorumlog.client.metrics import ClientMetrics, recorder_of
+from quorumlog.kafka.wire.codes import Code
 from quorumlog.partition.record_counts import RecordCounts
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.names import DEAD_LETTERS, GROUP_TABLE, IDS_TABLE, QUEUE_TABLE
+from quorumlog.protocol.names import (
+    DEAD_LETTERS,
+    GROUP_TABLE,
+    IDS_TABLE,
+    KAFKA_TRANSACTIONS,
+    QUEUE_TABLE,
+    SHARED_GROUPS,
+)
 from quorumlog.status.backlogs import backlogs_here
+from quorumlog.status.held_back import held_back_in
+from quorumlog.status.reports.replica_states import seen_by_leader
+from support.kafka_groups import commit, committed, wire_to
+from support.kafka_transactions import WireProducer
 from support.lost_majority import FIRST
 from support.moving_cluster import RECORDS, TOPIC
 
@@ -200,6 +212,9 @@ def test_the_lag_of_a_client_omits_the_skipped_offsets():
         async with client.consumer(TOPIC, start=0, follow=False) as later:
             await anext(later)
             assert await lag() == RECORDS - 1 + len(NEW)
+        await client.fetch(TOPIC, 0, 0)
+        [consumed] = [it for it in metrics.collect() if "consumed_records" in it.name]
+        assert consumed.samples[0].value <= 3 * (RECORDS + len(NEW))
 
     run(scenario)
 
@@ -223,5 +238,73 @@ def test_a_queue_redrives_the_dead_letters_around_the_skipped_offsets():
         assert await group.redrive(TOPIC, count=3) == 3
         assert (await group.describe()).dead_letters == {TOPIC: 1}
         assert await group.redrive(TOPIC) == 1
+
+    run(scenario)
+
+
+def test_a_redrive_clears_the_count_of_lost_dead_letters():
+    async def scenario(cluster, client):
+        async def fail(record):
+            raise ValueError
+
+        async def fail_on(value):
+            await cluster.produce(value, topic="in")
+            async with client.consumer("in", group="g", follow=False) as consumer:
+                await consumer.work(fail, dead_letter_topic="dead", max_attempts=1)
+
+        await client.create_topic(GROUP_TABLE + "g", config={"table": True}, assignments=[SAFE])
+        await client.create_topic("in", assignments=[SAFE])
+        await client.create_topic("dead", assignments=[["n4"]])
+        await fail_on(b"lost")
+        await plan_after_losing(cluster, "n4")
+        await fail_on(b"new")
+        group = client.group("g")
+        assert (await group.describe()).dead_letters == {"in": 2}
+        assert await group.redrive("in") == 1
+        assert not (await group.describe()).dead_letters.get("in")
+
+    run(scenario)
+
+
+def test_a_kafka_group_gets_its_offsets_as_the_plan_says():
+    async def scenario(cluster, client):
+        def coordinator():
+            table = cluster.metadata.partition(SHARED_GROUPS, 0)
+            return wire_to(cluster, cluster.leader(table.group))
+
+        await client.create_topic("orders", assignments=[SAFE])
+        await client.create_topic(SHARED_GROUPS, config={"table": True}, assignments=[["n4"]])
+        await asyncio.sleep(2)
+        async with coordinator() as wire:
+            assert await commit(wire, 0, 0, group="a b") == Code.NONE
+        assert re.search("skips.*Kafka admin client", await plan_after_losing(cluster, "n4"))
+        await asyncio.sleep(2)
+        async with coordinator() as wire:
+            assert (await committed(wire, 0, group="a b"))[0][0] == -1
+            assert await commit(wire, 0, 0, group="a b") == Code.NONE
+            assert (await committed(wire, 0, group="a b"))[0][0] == 0
+
+    run(scenario)
+
+
+def test_new_replicas_and_open_transactions_are_not_billions_of_records_behind():
+    async def scenario(cluster, client):
+        def note_lags():
+            if cluster.leads("n1"):
+                views = seen_by_leader("n1", cluster.open_replica("n1"))
+                lags.update(view.lag_records for view in views)
+
+        lags = set()
+        producer = WireProducer(cluster, 2)
+        assert await producer.init() == Code.NONE
+        await place(cluster, client, KAFKA_TRANSACTIONS, SAFE)
+        assert await producer.send(TOPIC, 0, b"open") == Code.NONE
+        await asyncio.sleep(0.5)
+        cluster.after_turn = note_lags
+        await plan_after_losing(cluster, "n4", "n5")
+        await cluster.produce(b"new")
+        assert held_back_in(cluster.open_replica("n1")).waiting_records == 2
+        await cluster.until_regrown()
+        assert RECORDS < max(lags) <= RECORDS + 2
 
     run(scenario)

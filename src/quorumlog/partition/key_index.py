@@ -43,7 +43,7 @@ from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.partition.key_pages import KeyPages, KnownPage
 from quorumlog.partition.key_reads import Queried, read_from_log, run_query
-from quorumlog.partition.uploaded import UploadedRecords, losses_of
+from quorumlog.partition.uploaded import UploadedRecords, count_offsets
 from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
@@ -53,7 +53,7 @@ from quorumlog.runtime.cached_reads import WouldBlock, cached, peeking
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset, count_without_losses
+from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
 _log = get_logger(__name__)
 
@@ -266,7 +266,7 @@ class PartitionKeyIndex:
         """About how many records the index, or its conversion, still has to add."""
         end = self.replica.log.end_offset
         missing = range(end - (self._index.successor or self._index).missing_records, end)
-        return count_without_losses(missing, losses_of(self.replica)) if missing else 0
+        return count_offsets(self.replica, missing)
 
     @property
     def lacks_uploaded(self) -> bool:

@@ -49,7 +49,7 @@ from quorumlog.partition.values import Isolation
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import together
-from quorumlog.types import LOSS_JUMP, LOSS_STEP, PAGE_BYTES, Offset
+from quorumlog.types import LOSS_JUMP, LOSS_STEP, PAGE_BYTES, Offset, count_without_losses
 
 if TYPE_CHECKING:
     from quorumlog.log.reading.aborted import AbortedRanges
@@ -125,6 +125,13 @@ def losses_of(replica: Replica) -> list[range]:
     """The offsets that recoveries and repairs have skipped, in order."""
     machine = replica.state_machine
     return machine.client_state.lost_offsets if isinstance(machine, PartitionMachine) else []
+
+
+def count_offsets(replica: Replica, offsets: range) -> int:
+    """The number of ``offsets`` that were not skipped. Other holes count, so nothing is read."""
+    if offsets.stop < LOSS_JUMP:
+        return len(offsets)
+    return count_without_losses(offsets, losses_of(replica))
 
 
 def is_full(replica: Replica, offsets: range) -> bool:

@@ -1,7 +1,7 @@
 """Finds the transaction of Kafka that holds back the readers of a replica on this node."""
 
 from quorumlog.partition.machine import PartitionMachine
-from quorumlog.partition.uploaded import stable_offset_of
+from quorumlog.partition.uploaded import count_offsets, stable_offset_of
 from quorumlog.replication.replica import Replica
 from quorumlog.status.reports.held_back import HeldBack
 
@@ -12,7 +12,8 @@ def held_back_in(replica: Replica) -> HeldBack | None:
     if not isinstance(machine, PartitionMachine) or machine.transactions.first_open_offset is None:
         return None
     oldest = machine.transactions.open[0]
-    waiting_records = max(replica.high_watermark.value - stable_offset_of(replica), 0)
+    waiting = range(stable_offset_of(replica), replica.high_watermark.value)
+    waiting_records = count_offsets(replica, waiting)
     return HeldBack(
         replica.group, oldest.began_ms, waiting_records, oldest.producer_id, oldest.after_revision
     )

@@ -215,8 +215,8 @@ def _without_offsets(table: str) -> str:
     reset = command_line("quorumlog group reset {} --topic TOPIC --to earliest", name)
     return (
         f"if {_readers_in(table)} has no committed offset left, a consumer that starts at latest "
-        "skips the unread records. Stop the consumers first, and after the recovery run "
-        f"`{reset}` for each topic, or name an offset or a time"
+        "(Kafka's default) skips the unread records. Stop the consumers first, and after the "
+        f"recovery run `{reset}` for each topic, or name an offset or a time"
     )
 
 

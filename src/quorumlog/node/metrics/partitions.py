@@ -21,7 +21,7 @@ from quorumlog.node.metrics.conditions import LatePurge
 from quorumlog.partition.machine import PartitionMachine
 from quorumlog.partition.traffic import Traffic
 from quorumlog.partition.transaction_values import MANY_ABORTED
-from quorumlog.partition.uploaded import aborted_of, catalog_of, start_of
+from quorumlog.partition.uploaded import aborted_of, catalog_of, count_offsets, start_of
 from quorumlog.protocol.names import LOCKS_TABLE, is_internal_table
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -174,7 +174,8 @@ class _Sums:
     ) -> None:
         """Add a partition that this node leads. ``lacks_replicas``: it has fewer replicas than it
         should have, even if all of them are in sync."""
-        self._records[label] += max(replica.high_watermark.value - start_of(replica), 0)
+        offsets = range(start_of(replica), replica.high_watermark.value)
+        self._records[label] += count_offsets(replica, offsets)
         if (catalog := catalog_of(replica)) is not None:
             self._uploaded[label] += catalog.size_bytes
         self._uncommitted += replica.log.last_index - replica.core.commit_index

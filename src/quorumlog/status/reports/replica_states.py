@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
+from quorumlog.partition.uploaded import count_offsets
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.readiness import Backlog
 from quorumlog.replication.replica import Replica
@@ -231,7 +232,9 @@ def _follower(replica: Replica, node: NodeId) -> ReplicaView:
     state = ReplicaState.BEHIND if is_answering else ReplicaState.SILENT
     if not (is_answering or progress.match_index):
         return ReplicaView(node, state)  # it has not answered since the election: lag unknown
-    return ReplicaView(node, state, *replica.log.size_from(progress.match_index + 1))
+    offsets, size_bytes = replica.log.size_from(progress.match_index + 1)
+    end = replica.log.end_offset
+    return ReplicaView(node, state, count_offsets(replica, range(end - offsets, end)), size_bytes)
 
 
 def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
