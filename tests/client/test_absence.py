@@ -21,11 +21,11 @@ def connect(cluster, node):
 
 def calls_for(topic):
     return {
-        "Records/Append": plain_pb2.AppendRequest(topic=topic, records=[{"value": b"v"}]),
-        "Records/GetCheckpoint": plain_pb2.GetCheckpointRequest(topic=topic, name="c"),
-        "Admin/DescribeTopic": pb.DescribeTopicRequest(name=topic),
-        "Log/Fetch": pb.FetchRequest(topic=topic, start={"earliest": True}),
-        "Tables/Get": table_pb2.GetRequest(table=topic, keys=["k"]),
+        "v1.Records/Append": plain_pb2.AppendRequest(topic=topic, records=[{"value": b"v"}]),
+        "v1.Records/GetCheckpoint": plain_pb2.GetCheckpointRequest(topic=topic, name="c"),
+        "v1.Admin/DescribeTopic": pb.DescribeTopicRequest(name=topic),
+        "v1.Log/Fetch": pb.FetchRequest(topic=topic, start={"earliest": True}),
+        "tables.v1.Tables/Get": table_pb2.GetRequest(table=topic, keys=["k"]),
     }
 
 
@@ -44,7 +44,7 @@ async def test_a_node_that_is_cut_off_denies_nothing(cluster, client):
         stub = connect(cluster, node)
         for method, request in calls_for("new").items():
             with pytest.raises(error, match="'new'"):
-                await stub.unary(f"/quorumlog.v1.{method}", request, pb.Topic, 5)
+                await stub.unary(f"/quorumlog.{method}", request, pb.Topic, 5)
         request = plain_pb2.ReadRequest(topic="t", partition=1)
         read = stub.stream("/quorumlog.v1.Records/Read", plain_pb2.ReadResponse, request)
         with pytest.raises(Unavailable if node == "n3" else PartitionOutOfRange):

@@ -332,14 +332,15 @@ class Nodes:
         backoff = Backoff(*BACKOFF_S, self._rng)
         rounds = 0
         too_old: NodeTooOld | None = None
+        refusal: Unavailable | None = None
         while True:
             await self.choose_cluster(attempt_limit_s(0, deadline_s - clock.time()))
             for address in self.candidates():
                 # A silent node is the last resort. Leaving a slow one would put a write in doubt.
                 stays = doubt is not None or self.is_silent(address)
+                limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
                 try:
                     async with self.at_any(address, stays=stays):
-                        limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
                         await self._confirm_cluster(address, limit_s)
                         limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
                         return await self.call_once(
@@ -354,7 +355,11 @@ class Nodes:
                         raise
                     last_error = error
                     self._leave_if_proxy(address, error)
+                    if isinstance(error, Unavailable) and error.is_answer:
+                        refusal = error
                 if clock.time() >= deadline_s:
+                    if refusal and doubt is None and limit_s < FIRST_ATTEMPT_TIMEOUT_S / 2:
+                        last_error = refusal  # the last attempt had no time to learn the cause
                     break
             if too_old is not None:
                 raise too_old
