@@ -88,6 +88,17 @@ class Pipeline:
             killed.restart()
             killed.wait_ready()
 
+    def survive_stop_of_coordinator(self):
+        """Stop the group's coordinator, as a rolling restart does. The program notices it only
+        when that node has left the cluster."""
+        self._process.send_signal(signal.SIGSTOP)
+        stopped = self._cluster.leader_of(GROUP_TABLE + GROUP, 0)
+        stopped.stop()
+        self._process.send_signal(signal.SIGCONT)
+        self.process_more()
+        stopped.restart()
+        stopped.wait_ready()
+
     def survive_unlisted_coordinator(self):
         """Kill the group's coordinator. The program notices it only when metadata responses no
         longer list that node."""
@@ -102,8 +113,9 @@ class Pipeline:
         killed.restart()
         killed.wait_ready()
 
-    def survive_crash(self):
+    def survive_crash(self, *more_arguments):
         """Kill the program during a transaction, and start it again."""
+        self._command = [*self._command, *more_arguments]
         with self.suspended_in_transaction():
             self.kill_program()
         self._start_again()
@@ -251,8 +263,12 @@ def test_quix_streams_counts_each_record_once(tmp_path):
         command = processor_command("quix", "counter", cluster.kafka_servers, GROUP, tmp_path)
         with running_pipeline(cluster, command) as pipeline:
             pipeline.survive_kills_of_nodes()
+            pipeline.survive_stop_of_coordinator()
+            # Only a longer pause needs the settings of docs/guides/kafka-transactions.md.
+            pipeline.survive_crash(
+                "connections.max.idle.ms=10000", "topic.metadata.refresh.interval.ms=3000"
+            )
             pipeline.survive_unlisted_coordinator()
-            pipeline.survive_crash()
             pipeline.check_output()
 
 

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
+from quorumlog.kafka.departures import Departures
 from quorumlog.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.kafka.recreated import RecreatedTopics
 from quorumlog.metadata.commands import BARRIER
@@ -78,6 +79,7 @@ class Cluster:
         self._gossip = gossip
         self.leaders = Leaders(broker, gossip)
         self.recreated = RecreatedTopics(broker)
+        self._departures = Departures(gossip)
         self._has_started = False
 
     @property
@@ -127,6 +129,18 @@ class Cluster:
         ]
         await self._until_known({leader.node for leader in leaders if leader.node})
         return self._view_with(self._brokers(), leaders)
+
+    def listed_brokers(self, view: ClusterView) -> list[KafkaBroker]:
+        """The brokers for a Metadata response: those of ``view``, and then those that have just
+        stopped (``departures.py``), unless another node has taken over their address."""
+        listed = list(view.brokers.values())
+        departed = self._departures.recent() - view.brokers.keys()
+        if departed:
+            taken = {(broker.host, broker.port) for broker in listed}
+            for node, broker in self._known_brokers().items():
+                if node in departed and (broker.host, broker.port) not in taken:
+                    listed.append(broker)
+        return listed
 
     def _view_with(self, brokers: dict[NodeId, KafkaBroker], leaders: list[Leader]) -> ClusterView:
         if self._broker.node_id not in brokers:
@@ -192,18 +206,23 @@ class Cluster:
     def _brokers(self, *, with_failed: bool = False) -> dict[NodeId, KafkaBroker]:
         """The running nodes that have a Kafka port. ``with_failed``: also those that gossip takes
         for failed."""
+        stopped = self.leaders.stopped_nodes()
+        if with_failed:
+            states = self._gossip.states()
+            stopped = {node for node in stopped if states[node] is not MemberState.FAILED}
+        return {node: each for node, each in self._known_brokers().items() if node not in stopped}
+
+    def _known_brokers(self) -> dict[NodeId, KafkaBroker]:
+        """The nodes whose Kafka port gossip knows, running or not."""
         brokers = {}
         claims = self._gossip.claims()
-        stopped = self.leaders.stopped_nodes()
         for node in self._broker.metadata.nodes():
             members = claims.get(node.id, [])
             # Gossip does not know the node yet, or several processes claim its id.
             if len(members) != 1:
                 continue
-            state = members[0].state
             tags = members[0].tags
-            if node.id not in stopped or (with_failed and state is MemberState.FAILED):
-                with suppress(ConfigError):
-                    host, port = parse_address(KAFKA_TAG, tags.get(KAFKA_TAG, ""))
-                    brokers[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))
+            with suppress(ConfigError):
+                host, port = parse_address(KAFKA_TAG, tags.get(KAFKA_TAG, ""))
+                brokers[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))
         return brokers

@@ -1,6 +1,7 @@
 """Counts the keys of the topic "words" into "counts", exactly once.
 
-Arguments: the servers, the group, and a directory for the state.
+Arguments: the servers, the group, and a directory for the state. Further ones are settings of the
+producer, as NAME=VALUE.
 """
 
 import faulthandler
@@ -11,10 +12,9 @@ from quixstreams import Application
 # If the program hangs, the failed test shows where.
 faulthandler.dump_traceback_later(100, repeat=True)
 
-servers, group, directory = sys.argv[1:]
+servers, group, directory, *settings = sys.argv[1:]
 no_telemetry = {"enable.metrics.push": False}
-# Ends a hang of librdkafka after a coordinator's failure (docs/guides/kafka-transactions.md).
-workaround = {"connections.max.idle.ms": 10_000, "topic.metadata.refresh.interval.ms": 3000}
+of_producer = dict(each.split("=") for each in settings)
 app = Application(
     servers,
     consumer_group=group,
@@ -24,7 +24,7 @@ app = Application(
     commit_interval=0.3,
     # With these ids, the next run does not wait for the timeouts of a killed one.
     consumer_extra_config=no_telemetry | {"group.instance.id": "only"},
-    producer_extra_config=no_telemetry | workaround | {"transactional.id": "only"},
+    producer_extra_config=no_telemetry | of_producer | {"transactional.id": "only"},
     consumer_poll_timeout=0.1,
 )
 

@@ -1,4 +1,4 @@
-"""DescribeCluster: the id of the cluster and its brokers, as in Metadata but without topics.
+"""DescribeCluster: the id of the cluster and its running brokers.
 
 Admin clients send it. A *broker* is a running node with a Kafka port. Clients send administrative
 requests to the broker that is named as the *controller*. Every node takes those, so each names

@@ -81,7 +81,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
             MetadataResponseBroker(
                 node_id=broker.id, host=broker.host, port=broker.port, rack=broker.rack
             )
-            for broker in view.brokers.values()
+            for broker in cluster.listed_brokers(view)
         ],
         cluster_id=cluster.id,
         # Every node takes administrative requests.
