@@ -657,7 +657,11 @@ def _more(failed: Sequence[object]) -> str:
 
 
 def _shortened(key: bytes) -> str:
-    return repr(key if len(key) <= 64 else key[:64] + b"...")
+    """Text in quotes, or else hexadecimal digits, because callers in any language get this."""
+    text = key.decode(errors="surrogateescape")
+    if text.isprintable():
+        return repr(text if len(text) <= 64 else text[:64] + "...")
+    return f"0x{key[:64].hex()}{'...' if len(key) > 64 else ''}"
 
 
 class FailedComparison(NamedTuple):

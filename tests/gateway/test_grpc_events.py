@@ -2,6 +2,7 @@
 
 from uuid import uuid4
 
+import grpc
 import pytest
 
 from quorumlog.broker.response_memory import Hold
@@ -147,3 +148,14 @@ async def test_a_read_by_correlation_id_ends_with_the_position_of_the_store(clie
         responses = [each async for each in calls("ReadEvents", topic=topic, correlation_id=wanted)]
         assert [event.position for each in responses for event in each.events] == positions
         assert (responses[-1].next_position, responses[-1].is_caught_up) == (150, True)
+
+
+async def test_errors_spell_versions_and_ids_as_the_request_does(topic, calls):
+    first = event()
+    await calls("AppendEvents", topic=topic, stream="a", events=[first])
+    for message, fields in {
+        "or -1 for a new stream, not -2": {"events": [event()], "expected_version": -2},
+        f"has the id {first['id']}, at position 0": {"events": [first | {"data": b"2"}]},
+    }.items():
+        with pytest.raises(grpc.aio.AioRpcError, match=message):
+            await calls("AppendEvents", topic=topic, stream="a", **fields)

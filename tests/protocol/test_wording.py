@@ -12,6 +12,7 @@ import pytest
 
 import quorumlog
 from cli.runner import invoke
+from quorumlog.errors import ConditionFailed, FailedCondition, RecordIdReused
 from quorumlog.ports import Space
 from quorumlog.protocol.advice import advise_locally
 from quorumlog.protocol.wire_errors import SHUTTING_DOWN, error_from, on_wire
@@ -286,3 +287,8 @@ def test_a_directory_that_another_program_has(path):
             holder.list_topics()
             with quorumlog.connect(path, exclusive=second) as client:
                 assert_plain(read, client, "exclusive=1")
+
+
+def test_keys_and_ids_are_not_spelled_as_in_python():
+    assert "key 'é' is absent" in str(ConditionFailed([FailedCondition("é".encode(), 1, None)]))
+    assert "id 0x334795 at" in str(RecordIdReused(b"3G\x95", 0))

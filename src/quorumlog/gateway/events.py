@@ -2,6 +2,7 @@
 
 from contextlib import aclosing
 from typing import Final
+from uuid import UUID
 
 from quorumlog.access.callers import Caller
 from quorumlog.api.reading.topic_reader import ReadServices
@@ -12,6 +13,7 @@ from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
+    RecordIdReused,
     TopicRecreated,
 )
 from quorumlog.eventstore.event_types import checked_types
@@ -46,6 +48,11 @@ class EventCalls:
             )
         key = stream_key(request.stream)
         version = request.expected_version if request.HasField("expected_version") else None
+        if version is not None and version < _NO_STREAM:
+            raise InvalidArgument(
+                f"expected_version must be 0 or more, or {_NO_STREAM} for a new stream, "
+                f"not {version}"
+            )
         expected = conditions({request.stream: ABSENT if version == _NO_STREAM else version})
         records = []
         for event in request.events:
@@ -56,6 +63,12 @@ class EventCalls:
             receipt = await log._append_events(records, expected)
         except ConditionFailed as error:
             raise conflict_of(error) from None
+        except RecordIdReused as error:
+            error.args = (
+                f"another event has the id {UUID(bytes=error.record_id)}, at position "
+                f"{error.offset}: use a new id for each event, and retry an append unchanged",
+            )
+            raise
         position, versions, is_duplicate = receipt.appended
         return pb.AppendEventsResponse(
             version=versions[-1], position=position, is_duplicate=is_duplicate
