@@ -13,7 +13,7 @@ from sqlalchemy import Column, Integer, Text, create_engine
 from sqlalchemy.orm import Session, declarative_base, sessionmaker
 
 from projections.read_models import counting_orders, orders_in, place_orders
-from quorumlog import ConfigError, NotFound, ProjectionFailed
+from quorumlog import ConfigError, NotFound, ProjectionFailed, Unavailable
 from quorumlog.eventstore import Event, EventStore, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner, ReadModel
 from support.waiting import wait_for
@@ -318,3 +318,16 @@ def test_the_data_of_a_type_that_is_not_json_is_a_failure_of_its_event(
     store.append("orders", NewEvent(["no", "dict"], "order-placed"))
     with pytest.raises(ProjectionFailed, match="TypeError"):
         ProjectionRunner(counting_orders(), store, path).catch_up()
+
+
+def test_an_outage_that_a_handler_meets_uses_no_attempt(store: EventStore, path: Path) -> None:
+    errors = [Unavailable("no leader")] * 3
+
+    def call_cluster(event: Event, db: Any) -> None:
+        if errors:
+            raise errors.pop()
+
+    projection = counting_orders(before=call_cluster)
+    with ProjectionRunner(projection, store, path, attempts=1, set_aside=True) as runner:
+        runner.wait_for(place_orders(store, "Ada"))
+    assert orders_in(path) == {"Ada": 1}

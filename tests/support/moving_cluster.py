@@ -91,8 +91,9 @@ class MovingCluster:
         settings: NodeSettings = SETTINGS,
         tiering: TieringConfig | None = None,
         checker: Any = None,
+        limit_s: float | None = None,
     ) -> None:
-        self.loop = loop = SimLoop(end_s=LIMIT_S)
+        self.loop = loop = SimLoop(end_s=limit_s or LIMIT_S)
         self.trace = Trace(loop.time)
         self.network = SimNetwork(loop, random.Random("network"), self.trace, LinkQuality())
         self.names = [NodeId(f"n{number}") for number in range(1, size + 1)]

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.aio import AsyncEventStore
-from quorumlog.projections.projection_loop import Reopen
+from quorumlog.projections.projection_loop import OUTAGE_ERRORS, Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.runtime.cancellation import finish
@@ -101,11 +101,16 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
             while (session := await self._call(thread, projection_loop.open)) is not None:
-                with projection_loop.reading(), suppress(Reopen):
-                    await self._check_origin(session)
-                    projection_loop.start(session)
-                    await self._apply_events(thread, session, follow)
-                    return
+                try:
+                    with projection_loop.reading(), suppress(Reopen):
+                        await self._check_origin(session)
+                        projection_loop.start(session)
+                        await self._apply_events(thread, session, follow)
+                        return
+                except OUTAGE_ERRORS as error:
+                    await self._call(
+                        thread, partial(projection_loop.wait_for_store, error, reopens=True)
+                    )
         except asyncio.CancelledError:
             if not self._is_stopping:
                 raise
@@ -165,6 +170,10 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                     items = await subscription.next_batch(projection_loop.poll_s)
                 except TimeoutError:
                     projection_loop.passed(session, subscription.position)
+                    await self._call(thread, partial(projection_loop.check_version, session))
+                    continue
+                except OUTAGE_ERRORS as error:
+                    await self._call(thread, partial(projection_loop.wait_for_store, error))
                     await self._call(thread, partial(projection_loop.check_version, session))
                     continue
                 if not items:

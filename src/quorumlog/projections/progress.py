@@ -29,8 +29,8 @@ class Progress:
         end_position: the end of the event store. It is up to a second old while there are events to
             apply.
         positions_per_s: the present speed. 0: it is not known yet.
-        error: the last exception of a handler or of the database. None: there was no error since
-            the last event that was applied.
+        error: the last exception of a handler, the database or the store. None: there was no error
+            since the last event that was applied, or the store is available again.
     """
 
     state: RunnerState

@@ -10,7 +10,8 @@ database to this module. A *session* is one open connection to that database. Th
 
 If the database fails in step 2 or 3, the method raises :class:`Reopen`, and the runner begins again
 with step 1, from the stored position. If a handler fails, its transaction is rolled back. The
-events before the failed one are then applied again, and the failed one is tried alone.
+events before the failed one are then applied again, and the failed one is tried alone. If the
+store is unavailable, the runner calls :meth:`ProjectionLoop.wait_for_store`, and reads again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,13 +21,16 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import (
+    Closed,
     ConfigError,
     ForeignReadModel,
     HistoryLost,
     InvariantViolation,
+    OutcomeUnknown,
     ProjectionError,
     ProjectionFailed,
     ProjectionLocked,
+    Unavailable,
 )
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.ports import Clock
@@ -44,6 +48,9 @@ from quorumlog.runtime.unpatched import Empty, SimpleQueue
 from quorumlog.scalars import convert_fields
 
 _log = get_logger(__name__)
+
+OUTAGE_ERRORS: Final = (Unavailable, OutcomeUnknown)
+"""How a client reports that the cluster has not served a call within its timeout."""
 
 _TRANSACTION_S: Final = 0.1
 """The number of events in a transaction is adapted to this duration, because other writers of the
@@ -268,6 +275,8 @@ class ProjectionLoop:
         if not self.wakeup.is_stopped:
             self._passed = position
             self._advanced(session)
+            if isinstance(self._error, OUTAGE_ERRORS):
+                self._error = None
 
     def _succeeded(self, session: Session) -> None:
         """A transaction was committed."""
@@ -297,8 +306,25 @@ class ProjectionLoop:
         self._close_session()
         self.wakeup.sleep(delay_after(self._failures, _FIRST_DELAY_S, _MAX_DATABASE_DELAY_S))
 
+    def wait_for_store(self, error: Exception, *, reopens: bool = False) -> None:
+        """Pause after one of the ``OUTAGE_ERRORS``. With ``reopens``, :meth:`open` comes next.
+
+        Raises:
+            Exception: ``error``, if the program waits in ``start`` or ``catch_up``.
+        """
+        if self.is_job or not self.opened.done():
+            raise error
+        self._error = error
+        self._log("warning", "projection_store_unavailable", error=error_text(error))
+        if reopens:
+            self._close_session()
+        self.wakeup.sleep(self.poll_s)
+
     def close(self, error: BaseException) -> None:
         """End the session. ``error`` is for the callers that wait."""
+        is_reported = isinstance(error, ProjectionFailed)  # as the exception of its handler
+        if not (is_reported or isinstance(error, Closed)):
+            self._error = error
         self._state = "stopped"
         try:
             if self._session is not None:
@@ -364,6 +390,10 @@ class ProjectionLoop:
             elif failure.preceding > 0:
                 # The events before the failed one were rolled back with it. Apply them alone.
                 count = failure.preceding
+            elif isinstance(failure.error, OUTAGE_ERRORS) and not self.is_job:
+                # The handler has called the cluster, so the event is not at fault.
+                self.wait_for_store(failure.error)
+                self.check_version(session)
             else:
                 count, attempts = 1, attempts + 1
                 if self._failed(session, chunk[0], failure.error, attempts):

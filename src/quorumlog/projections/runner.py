@@ -12,7 +12,7 @@ from types import TracebackType
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subscription import Subscription
-from quorumlog.projections.projection_loop import Reopen
+from quorumlog.projections.projection_loop import OUTAGE_ERRORS, Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.scalars import argument
@@ -127,11 +127,14 @@ class ProjectionRunner(RunnerBase[EventStore]):
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
             while (session := projection_loop.open()) is not None:
-                with projection_loop.reading(), suppress(Reopen):
-                    self._check_origin(session)
-                    projection_loop.start(session)
-                    self._apply_events(session, follow)
-                    return
+                try:
+                    with projection_loop.reading(), suppress(Reopen):
+                        self._check_origin(session)
+                        projection_loop.start(session)
+                        self._apply_events(session, follow)
+                        return
+                except OUTAGE_ERRORS as error:
+                    projection_loop.wait_for_store(error, reopens=True)
         except Exception as error:
             reason = error
             raise
@@ -175,6 +178,11 @@ class ProjectionRunner(RunnerBase[EventStore]):
                     items = subscription.next_batch(projection_loop.poll_s)
                 except TimeoutError:
                     projection_loop.passed(session, subscription.position)
+                    projection_loop.check_version(session)
+                    continue
+                except OUTAGE_ERRORS as error:
+                    # With the same subscription, because `stop` can interrupt only that.
+                    projection_loop.wait_for_store(error)
                     projection_loop.check_version(session)
                     continue
                 if not items:

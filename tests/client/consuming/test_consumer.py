@@ -186,6 +186,24 @@ async def test_a_consumer_without_leader_raises_unavailable_after_the_retry_time
         assert 3.5 < asyncio.get_running_loop().time() - start_s < 4.5
 
 
+@simulated
+async def test_a_consumer_continues_after_it_has_raised_an_outage() -> None:
+    cluster = HookedCluster()
+    partition = cluster.add_topic("t")[0]
+    async with (
+        client_of(cluster) as client,
+        client.consumer("t", retry_timeout_s=2.0) as consumer,
+    ):
+        for offset in range(3):
+            cluster.elect(partition, "node1:7400")
+            fill(partition, [b"v"])
+            assert (await anext(consumer)).offset == offset
+            cluster.elect(partition, None)
+            for _ in range(2):
+                with pytest.raises(Unavailable, match="has no leader"):
+                    await anext(consumer)
+
+
 @pytest.mark.long
 @simulated
 async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None:

@@ -29,6 +29,7 @@ from faststream.exceptions import IncorrectState, SetupError
 from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.handlers.failures import postponement
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
@@ -228,7 +229,10 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                     )
             except Exception as error:
                 self._report("Reading has failed, and is tried again", error)
-                await self._close()
+                # Without a group or a queue, only the open source knows where to continue.
+                has_position = self._options.group is None and self._options.queue is None
+                if not (has_position and isinstance(error, QuorumlogError) and can_retry(error)):
+                    await self._close()
         await self._close()
 
     async def _reopen(self) -> None:

@@ -241,12 +241,14 @@ class PartitionReader(Generic[V]):
             self.account.release(page.held_bytes)
 
     def raise_error(self) -> None:
-        """Raise the error that has ended the reader, if there is one."""
+        """Raise the error of the reader, if there is one. An outage is raised once."""
         if self.error is not None:
             if isinstance(self.error, OffsetOutOfRange):  # so that the program can `seek`
                 self.error.topic, self.error.partition = self.topic, self.partition
             hooks.tracer.receive(self.topic, self.partition, self._options.group).end(self.error)
-            raise self.error
+            error = self.error
+            self._clear_outage()
+            raise error
 
     def skip_removed(self, offset: int) -> int:
         """Return ``offset``, or the end of the removed offsets that are known to begin there. Any
@@ -258,8 +260,7 @@ class PartitionReader(Generic[V]):
         if self._metrics is not None:
             self._metrics.reader_began(self, self.topic)
         try:
-            with self._clock:
-                await self._read()
+            await self._read_through_outages()
         except QuorumlogError as error:
             self.error = error
         except asyncio.CancelledError:
@@ -269,6 +270,24 @@ class PartitionReader(Generic[V]):
         finally:
             if self._metrics is not None and not self.ended:  # otherwise its pages still count
                 self._metrics.reader_ended(self)
+            self._on_ready(self)
+
+    async def _read_through_outages(self) -> None:
+        """Report an outage after each ``retry_timeout_s``, but keep trying."""
+        while True:
+            try:
+                with self._clock:
+                    return await self._read()
+            except QuorumlogError as error:
+                if not can_retry(error):
+                    raise
+                self.error = error
+            self._on_ready(self)
+            await asyncio.sleep(max(BACKOFF_S))
+
+    def _clear_outage(self) -> None:
+        if self.error is not None and can_retry(self.error):
+            self.error = None
             self._on_ready(self)
 
     async def _read(self) -> None:
@@ -525,6 +544,7 @@ class PartitionReader(Generic[V]):
         """
         options, pages, data = self._options, self.pages, response.batches
         self._progress_s = self._clock.time()
+        self._clear_outage()
         self._has_failed, self._has_tail = False, response.has_tail
         self.high_watermark = response.high_watermark
         if self._on_partitions is not None and (partitions := response.topic_partitions):

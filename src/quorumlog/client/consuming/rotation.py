@@ -85,11 +85,14 @@ class Rotation(Generic[V]):
             self.ready.remove(reader)
 
     def note_change(self, reader: PartitionReader[V]) -> None:
-        """``reader`` has a new page, an error or its end. It may be one that was removed."""
+        """``reader`` has a new page, a changed error or its end. It may have been removed."""
         is_ready = reader.pages or reader.error is not None
         if is_ready and reader not in self._is_ready and reader in self._ranks:
             self._is_ready.add(reader)
             insort(self.ready, reader, key=self._ranks.__getitem__)
+        elif not is_ready and reader in self._is_ready:
+            self._is_ready.remove(reader)
+            self.ready.remove(reader)
         self._on_change()
 
     def mark_processed(self) -> None:
