@@ -144,6 +144,10 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
         )
     else:
         yield "offsets jump ahead by some billions, so that consumers miss no new record"
+    yield (
+        "transactional Kafka producers that have lost records may fail with a sequence error: "
+        "restart them. Other Kafka producers continue, if the leader is newer than release 0.6"
+    )
     if limit := step.removed_retention_records:
         command = command_line(
             f"quorumlog topic alter {{}} --retention-records {limit}", step.topic
