@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 from uuid import uuid4
 
+import grpc
 import pytest
 
 from quorumlog import AsyncClient, Tls
@@ -159,14 +160,28 @@ class StubProgram(Program):
         async def join():
             call = self._groups.JoinGroup()
             await tell(call, join={"topic": self.topic, "group": self.topic})
-            delivered = 0
-            async for response in call:
-                self.handled.update(record.value for record in response.records)
-                delivered += len(response.records)
-                await tell(call, ack_through=delivered)
+            delivered, arrived = 0, asyncio.Event()
+
+            async def acknowledge():
+                """These are also the heartbeats, without which Traefik hides the call's end."""
+                while not call.done():
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(IDLE_S):
+                            await arrived.wait()
+                    arrived.clear()
+                    await tell(call, ack_through=delivered)
+
+            acknowledging = asyncio.create_task(acknowledge())
+            try:
+                async for response in call:
+                    self.handled.update(record.value for record in response.records)
+                    delivered += len(response.records)
+                    arrived.set()
+            finally:
+                acknowledging.cancel()
 
         async def tell(call, **fields):
-            with suppress(asyncio.InvalidStateError):  # the next read gets the status
+            with suppress(asyncio.InvalidStateError, grpc.RpcError):  # a read gets the status
                 await call.write(pb.JoinGroupRequest(**fields))
 
         await retried(join)
@@ -194,7 +209,7 @@ class StubProgram(Program):
         assert sum(stored.next_offsets.values()) == len(self.written)
 
 
-@pytest.mark.parametrize("kind", PROXIES)
+@pytest.mark.parametrize("kind", [*PROXIES, "Traefik, TCP"])
 async def test_small_and_large_loads_pass(site, kind):
     async with behind(site, kind) as programs:
         for program in programs:

@@ -6,10 +6,13 @@ import os
 import pytest
 
 from quorumlog import AsyncClient
-from quorumlog.client.grpc_transport import GrpcConnection
+from quorumlog.client import grpc_transport
+from quorumlog.client.grpc_transport import GrpcConnection, GrpcConnector
+from quorumlog.client.routing.kept_streams import KeptStreams
 from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE
-from quorumlog.errors import NodeTooOld, QuorumlogError, Unavailable
+from quorumlog.errors import NodeTooOld, NotFound, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import table_pb2
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import reserve_port, text_of
 from support.group_members import records_of, send
@@ -107,3 +110,36 @@ async def test_the_error_for_a_larger_batch_names_the_limit(limited):
     with pytest.raises(QuorumlogError, match="client_max_body_size 0"):
         async with limited.producer("large", batch_bytes=2 * MIB, delivery_timeout_s=3) as producer:
             await producer.send_many([os.urandom(MIB // 2) for _ in range(3)])
+
+
+async def test_the_refusal_of_a_call_on_an_open_stream_passes_traefik(servers):
+    with running_proxy(TRAEFIK, servers) as address:
+        async with AsyncClient(address, connect_timeout_s=30) as client:
+            await client.create_topic("config", config={"table": True})
+        connection = GrpcConnector().connect_through(address, servers[0])
+        streams = KeptStreams(connection)
+
+        def get(table):
+            request = table_pb2.GetRequest(table=table, keys=["mode"])
+            return streams.call(TABLES_SERVICE + "Get", request, table_pb2.GetResponse, 15)
+
+        await get("config")
+        with pytest.raises(NotFound):
+            await get("missing")
+        await connection.close()
+
+
+async def test_a_late_response_arrives_on_a_stream_that_is_then_replaced(servers, monkeypatch):
+    monkeypatch.setattr(grpc_transport, "LATE_RESPONSE_S", 0)
+    with running_proxy(TRAEFIK, servers) as address:
+        async with AsyncClient(address, connect_timeout_s=30) as client:
+            await client.create_topic("late", config={"table": True})
+        connection = GrpcConnector().connect_through(address, servers[0])
+        streams = KeptStreams(connection)
+        command = {"transaction": {"changes": [{"key": "mode", "value": b"fast"}]}}
+        request = table_pb2.WriteRequest(table="late", commands=[command])
+        for _ in range(3):
+            assert await streams.call(
+                TABLES_SERVICE + "Write", request, table_pb2.WriteResponse, 15
+            )
+        await connection.close()

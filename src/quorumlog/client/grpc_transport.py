@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, NoReturn
 from weakref import WeakSet
@@ -12,6 +13,7 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from quorumlog.client.defaults import PREFIX_BYTES, PROXY_BODY_BYTES
+from quorumlog.client.routing.kept_streams import STREAMS
 from quorumlog.client.routing.older_nodes import (
     CHECKED_SERVICES,
     has_new_default,
@@ -62,6 +64,9 @@ _log = get_logger(__name__)
 
 SWITCH_AFTER_RESPONSES: Final = 8
 """A stream with fewer responses stays on gRPC: a further connection would not pay off."""
+
+LATE_RESPONSE_S: Final = 1.0
+"""See :class:`RelayedCalls`. It is well below the time limit of an attempt."""
 
 _FAILURES: Final = (
     grpc.aio.AioRpcError,
@@ -236,7 +241,9 @@ class GrpcConnection:
                 call, response_type, reader_of(call), self._on_failure, self._address, method
             )
         call = channel.stream_stream(method)(metadata=((METADATA_KEY, "1"), *self._metadata()))
-        kind = RelayedStream if self._is_relayed else DuplexStream
+        kind: type[DuplexStream[MessageT]] = DuplexStream
+        if self._is_relayed:
+            kind = RelayedCalls if method in STREAMS.values() else RelayedStream
         stream = kind(
             call, response_type, self._address, method, self._on_failure, self._certificates
         )
@@ -455,6 +462,34 @@ class RelayedStream(DuplexStream[MessageT]):
 
     async def _switch(self) -> None:
         """The stream port is on a host that this client cannot reach."""
+
+
+class RelayedCalls(RelayedStream[MessageT]):
+    """A relayed stream with one response to each request, or a status that refuses it.
+
+    Traefik holds a status back until the caller sends something. So if a response is late, the
+    stream closes its own side. The response or the status still arrives.
+    """
+
+    _half_close: asyncio.Task[None] | None = None
+
+    @property
+    def has_ended(self) -> bool:
+        return self._half_close is not None or super().has_ended
+
+    async def receive(self) -> MessageT | None:
+        timer = asyncio.get_running_loop().call_later(LATE_RESPONSE_S, self._end_requests)
+        try:
+            return await super().receive()
+        finally:
+            timer.cancel()
+
+    def _end_requests(self) -> None:
+        async def half_close() -> None:
+            with suppress(grpc.aio.BaseError):  # `receive` gets the status
+                await self._call.done_writing()
+
+        self._half_close = asyncio.create_task(half_close())
 
 
 def _error_of(

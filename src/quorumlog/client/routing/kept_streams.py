@@ -93,7 +93,7 @@ class KeptStreams:
                 # The node has gone back to an older release. After `close`, this is a unary call.
                 return await self.call(method, request, response_type, timeout_s)
             raise
-        if len(kept) < _MAX_IDLE:
+        if len(kept) < _MAX_IDLE and not stream.has_ended:
             kept.append(stream)
         else:
             stream.cancel()
