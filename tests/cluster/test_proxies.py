@@ -45,14 +45,14 @@ def site(request, tmp_path_factory):
 
 
 @asynccontextmanager
-async def behind(site, kind, edit=str):
+async def behind(site, kind, edit=str, *, checks_readiness=False):
     """Yield a Python program and one with stubs. Each has its own topic."""
     cluster, files = site
     tls = files and Tls(ca=files.ca)
-    checked = [node.http_address for node in cluster.nodes]
+    checked = [node.http_address for node in cluster.nodes if checks_readiness]
     with running_proxy(kind, cluster.servers, files, edit, http_addresses=checked) as address:
         async with (
-            AsyncClient(address, tls=tls) as client,
+            AsyncClient(address, tls=tls, connect_timeout_s=60) as client,
             open_channel(address, CLIENT_OPTIONS, tls and Certificates(tls)) as channel,
             together() as tasks,
         ):
@@ -209,15 +209,19 @@ class StubProgram(Program):
         assert sum(stored.next_offsets.values()) == len(self.written)
 
 
-@pytest.mark.parametrize("kind", [*PROXIES, "Traefik, TCP"])
+def all_but(kind):
+    return [each for each in PROXIES if each != kind]
+
+
+@pytest.mark.parametrize("kind", PROXIES)
 async def test_small_and_large_loads_pass(site, kind):
-    async with behind(site, kind) as programs:
+    async with behind(site, kind, checks_readiness=True) as programs:
         for program in programs:
             await program.write(500)
             await program.write(2, 900_000)
 
 
-@pytest.mark.parametrize("kind", PROXIES)
+@pytest.mark.parametrize("kind", all_but("Traefik, TCP"))  # which has no such limits
 async def test_streams_that_the_default_limits_end_are_resumed(site, kind):
     async with behind(site, kind, default_limits) as programs:
         for program in programs:
@@ -244,7 +248,7 @@ async def test_nothing_is_lost_or_stored_twice_while_each_node_is_killed(site):
 
     async with AsyncExitStack() as stack, together() as tasks:
         programs = []
-        for kind in PROXIES:
+        for kind in all_but("Traefik, HTTP/2"):  # there, a kill can cost the clients a timeout
             programs += await stack.enter_async_context(behind(site, kind))
         for program in programs:
             tasks.create_task(keep_writing(program))

@@ -27,6 +27,7 @@ PROXIES: Final = (
     "nginx, HTTP/2",
     "HAProxy, TCP",
     "HAProxy, HTTP/2",
+    "Traefik, TCP",
     "Traefik, HTTP/2",
 )
 """The headings of the configurations."""
