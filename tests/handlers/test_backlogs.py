@@ -301,6 +301,27 @@ async def test_redriven_records_that_fail_again_hold_up_no_others(cluster, clien
 
 
 @on_nodes(1)
+async def test_a_redrive_observes_a_pause_and_passes_a_postponed_record(cluster, client):
+    await fill(client, 410, keys=0)
+    done = []
+
+    async def handle(record):
+        assert not consumer.paused
+        if record.offset in (5, 205):
+            raise RetryLater
+        done.append(record.offset)
+
+    async with reader(client) as consumer:
+        await consumer.work(fail_always, concurrency=50, dead_letter_topic="d")
+        await client.group("g").redrive("in")
+        consumer.pause()
+        cluster.loop.call_later(0.5, consumer.resume)
+        await work_for(10, consumer, handle, concurrency=4)
+    assert len(done) == 408
+    assert await remaining(client) == [5, 205]
+
+
+@on_nodes(1)
 async def test_a_deleted_dead_letter_topic_is_created_again(cluster, client):
     async def handle(record):
         if record.offset == 2:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from quorumlog.errors import Closed, TimedOut, WrongContext
 from quorumlog.eventstore.inbox import EventCursor, Inbox
 from quorumlog.eventstore.models import CaughtUp, Event
-from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S
+from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S, LAST_COMMIT_S
 from quorumlog.handlers.drivers import work_in_threads
 from quorumlog.handlers.failures import RetryLater, span_of
 from quorumlog.handlers.options import RecordOptions
@@ -129,13 +129,18 @@ class EventSource(Source):
 
     async def commit(self, *, is_last: bool) -> None:
         position = self._inbox.held_at = self._position()
-        if self._options.on_commit is not None and position != self._committed:
+        left_s = LAST_COMMIT_S
+        while self._options.on_commit is not None and position != self._committed:
             try:
                 await self._call_back(partial(self._options.on_commit, position))
                 self._committed = position
-            except RetryLater:
-                if is_last:
+            except RetryLater as later:
+                if not is_last:
+                    return
+                left_s -= (delay_s := later.delay_s or DEFAULT_RETRY_DELAY_S)
+                if left_s <= 0:
                     raise
+                await asyncio.sleep(delay_s)
 
     def _position(self) -> int:
         if self._unfinished:

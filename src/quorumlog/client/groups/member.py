@@ -35,7 +35,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 from weakref import ref
@@ -169,7 +169,7 @@ class _Owned:
         finished: the records above the position that are known to be finished. Each commit stores
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
-        redrive: the redriven records that ``work`` is delivering. Each commit stores what is left.
+        redrives: the redriven records that ``work`` is delivering. Each commit stores what is left.
     """
 
     place: TopicPartition
@@ -185,7 +185,7 @@ class _Owned:
     finished: FinishedRanges = NO_RANGES
     committed_finished: FinishedRanges = NO_RANGES
     newest_ms: int = 0
-    redrive: "Progress | None" = None
+    redrives: "dict[str, Progress]" = field(default_factory=dict)
 
     @property
     def is_uncommitted(self) -> bool:
@@ -199,8 +199,7 @@ class _Commit:
         self.position = position
         self._owned = owned
         self._finished = finished
-        self._redrive = owned.redrive
-        self._redrive_value = None if owned.redrive is None else owned.redrive.value()
+        self._redrives = {each: each.value() for each in owned.redrives.values()}
 
     @property
     def moves(self) -> bool:
@@ -208,16 +207,15 @@ class _Commit:
 
     @property
     def is_change(self) -> bool:
-        return self._changes_progress or self._changed_redrive is not None
+        return self._changes_progress or bool(self.changed_redrives)
 
     @property
     def _changes_progress(self) -> bool:
         return self.moves or self._finished != self._owned.committed_finished
 
     @property
-    def _changed_redrive(self) -> "Progress | None":
-        is_changed = self._redrive is not None and self._redrive.stored != self._redrive_value
-        return self._redrive if is_changed else None
+    def changed_redrives(self) -> "list[Progress]":
+        return [each for each, value in self._redrives.items() if each.stored != value]
 
     def write(self, transaction: AsyncTransaction[bytes]) -> None:
         source = self._owned.source
@@ -227,13 +225,13 @@ class _Commit:
                 transaction.put(finished_key(source), encode_ranges(self._finished, self.position))
             elif self._owned.committed_finished.edges:
                 transaction.delete(finished_key(source))
-        if (redrive := self._changed_redrive) is not None:
-            redrive.write(transaction, self._redrive_value)
+        for redrive in self.changed_redrives:
+            redrive.write(transaction, self._redrives[redrive])
 
     def note_stored(self) -> None:
         self._owned.committed, self._owned.committed_finished = self.position, self._finished
-        if self._redrive is not None:
-            self._redrive.stored = self._redrive_value
+        for redrive, value in self._redrives.items():
+            redrive.stored = value
 
 
 class Member(Generic[V]):
@@ -981,7 +979,7 @@ class Member(Generic[V]):
         """All records before the positions are finished, and their outputs are stored."""
         self.work = self._read_during = self.on_redrive = self.count_dead_letters = None
         for owned in self._owned.values():
-            owned.redrive = None
+            owned.redrives = {}
         self.mark_processed()
         self.known_generation = self.generation
         self._outputs.skip_all()
@@ -1086,6 +1084,9 @@ class Member(Generic[V]):
                 return AssignmentLost(self.group)
             changed = {owned: each for owned, each in commits.items() if each.is_change}
             moved = {owned.place: each.position for owned, each in changed.items() if each.moves}
+            most_redrives = max(
+                (len(each.changed_redrives) for each in changed.values()), default=0
+            )
             leaving = dict.fromkeys(released)
             touched = [each for each in {**changed, **leaving} if not each.is_deleted]
             try:
@@ -1094,7 +1095,7 @@ class Member(Generic[V]):
                 if self.count_dead_letters is not None:
                     await self.count_dead_letters()
                 # Outputs must be atomic with all positions, so they need a single transaction.
-                for chunk in [touched] if outputs else _chunks(touched):
+                for chunk in [touched] if outputs else _chunks(touched, most_redrives):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
                     for owned in chunk:
                         transaction.if_revision(owned.key, owned.epoch)
@@ -1132,6 +1133,6 @@ async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes
     return []
 
 
-def _chunks(items: Sequence[Any]) -> list[Sequence[Any]]:
-    size = PARTITIONS_PER_WRITE
+def _chunks(items: Sequence[Any], weight: int = 1) -> list[Sequence[Any]]:
+    size = max(PARTITIONS_PER_WRITE // max(weight, 1), 1)
     return [items[first : first + size] for first in range(0, len(items), size)]

@@ -67,6 +67,7 @@ class GroupSource(TopicSource):
         member = self._member
         await super().open()
         await member.open()
+        self.runner.set_paused(member.paused, True)  # for redriven records
         if (topic := self._dead_letter_topic) is not None:
             self._counter = LetterCounter(member._services, member.table, member.group, topic)
             member.count_dead_letters = self._counter.flush

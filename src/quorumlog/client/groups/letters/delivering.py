@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
-from quorumlog.client.groups.letters.reading import FETCH_BYTES, is_of_group, records_in
+from quorumlog.client.groups.letters.reading import is_of_group, records_in
 from quorumlog.client.groups.member import Member, _Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
@@ -32,7 +32,12 @@ from quorumlog.runtime.logger import get_logger
 _log = get_logger(__name__)
 
 _MAX_PARTITIONS: Final = 64
-"""Those that deliver at a time. Each has about twice ``FETCH_BYTES`` in memory."""
+"""Those that deliver at a time. Each has one response in memory."""
+_MAX_KEYS: Final = 50
+"""Those of a partition with unfinished records."""
+_MAX_HELD_BYTES: Final = 64 * 1024 * 1024
+_RECORD_BYTES: Final = 2000
+"""About what the objects of a delivery take."""
 _RETRY_S: Final = 1.0
 
 Deliver = Callable[[ConsumedRecord, int], "asyncio.Future[bool]"]
@@ -59,6 +64,8 @@ class Redeliveries:
         self._found: list[Source] = []
         self._running: dict[_Owned, bool] = {}
         """The partitions that have a task, and whether it has to look for keys again."""
+        self._held_bytes = 0
+        self._released = asyncio.Event()
         self._turns = asyncio.Semaphore(_MAX_PARTITIONS)
 
     def wake(self) -> None:
@@ -123,44 +130,60 @@ class Redeliveries:
         while self._running[owned] and self._owned(owned.source) is owned:
             self._running[owned] = False
             async with self._turns:
-                await self._keep_trying(partial(self._finish_key, owned))
+                await self._keep_trying(partial(self._advance, owned))
         del self._running[owned]
 
-    async def _finish_key(self, owned: _Owned) -> None:
-        """Deliver and commit the partition's first key. After an error, this continues with it."""
+    async def _advance(self, owned: _Owned) -> None:
+        """Deliver the partition's next key, and commit. After an error, this continues with it."""
         if self._owned(owned.source) is not owned:
             return
-        if owned.redrive is None:
-            page = await self._member.table.list(f"{keys.REDRIVEN}{owned.source}/", limit=1)
-            if not page:
-                return
-            owned.redrive = Progress(page[0].key, page[0].value)
-        progress = owned.redrive
-        if progress.undelivered:
+        progress = await self._next_key(owned)
+        if progress is not None and progress.undelivered:
             await self._deliver_rest(owned, progress)
-        await progress.wait()
+        if not owned.redrives:
+            return
+        # Records that wait for a retry must not hold up the next key.
+        pending = {each for it in owned.redrives.values() for each in it.deliveries.values()}
+        done = pending = {each for each in pending if not each.done()}
+        while pending and done:
+            done, pending = await asyncio.wait(pending, timeout=_RETRY_S)
         if self._owned(owned.source) is not owned:
             return
         await self._commit()
-        if progress.stored == progress.value():
-            owned.redrive = None
-        else:
+        owned.redrives = {key: it for key, it in owned.redrives.items() if it.stored is not None}
+        if owned.redrives and not pending:  # the commit has failed
             await asyncio.sleep(_RETRY_S)
         self._running[owned] = True
+
+    async def _next_key(self, owned: _Owned) -> Progress | None:
+        begun = owned.redrives
+        progress = next((each for each in begun.values() if each.undelivered), None)
+        if progress is None and len(begun) < _MAX_KEYS:
+            prefix = f"{keys.REDRIVEN}{owned.source}/"
+            page = await self._member.table.list(prefix, limit=len(begun) + 1)
+            if entry := next((each for each in page if each.key not in begun), None):
+                progress = begun[entry.key] = Progress(entry.key, entry.value)
+        return progress
+
+    def _hold(self, size_bytes: int, delivery: "asyncio.Future[bool]") -> None:
+        def release(_: object) -> None:
+            self._held_bytes -= size_bytes
+            self._released.set()
+
+        self._held_bytes += size_bytes
+        delivery.add_done_callback(release)
 
     async def _deliver_rest(self, owned: _Owned, progress: Progress) -> None:
         services, dead = self._services, progress.redrive.dead
         layout = await services.find(dead.topic)
         if layout is not None and dead in sources_of(dead.topic, layout):
             has_events = can_delete_events(await services.topic_config(owned.place.topic))
-            size_bytes = 0
             letters = records_in(services, dead, layout.id, sorted(progress.undelivered))
             async with aclosing(letters):
                 async for letter in letters:
-                    if size_bytes >= FETCH_BYTES:
-                        await progress.wait()
-                        size_bytes = 0
-                    size_bytes += _size_of(letter)
+                    while self._held_bytes >= _MAX_HELD_BYTES:
+                        self._released.clear()
+                        await self._released.wait()
                     await self._deliver_one(owned, progress, letter, has_events=has_events)
                     if self._owned(owned.source) is not owned:
                         return
@@ -190,6 +213,7 @@ class Redeliveries:
             progress.undelivered.discard(letter.offset)
             if version is not None:
                 progress.deliveries[letter.offset] = self._deliver(record, version)
+                self._hold(_size_of(record), progress.deliveries[letter.offset])
 
     async def _version(self, owned: _Owned, record: ConsumedRecord, known: int) -> int | None:
         """The version of an event, which earlier releases have not stored. None: it is deleted."""
@@ -231,6 +255,5 @@ class Redeliveries:
 
 
 def _size_of(record: ConsumedRecord) -> int:
-    return (
-        len(record.value or b"") + len(record.key or b"") + sum(map(len, record.headers.values()))
-    )
+    parts = record.value or b"", record.key or b"", *record.headers.values()
+    return _RECORD_BYTES + sum(map(len, parts))

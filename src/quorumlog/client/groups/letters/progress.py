@@ -36,7 +36,3 @@ class Progress:
             transaction.delete(self.key)
         else:
             transaction.put(self.key, value)
-
-    async def wait(self) -> None:
-        if self.deliveries:
-            await asyncio.wait(self.deliveries.values())
