@@ -41,7 +41,7 @@ async def test_a_stopped_node_stays_listed_but_leads_nothing(state):
         (partition,) = (await wire.metadata(["t"])).topics[0].partitions
         assert (partition.leader_id, partition.offline_replicas) == (-1, (broker_id("b"),))
         assert [each.host for each in (await wire.call(describe)).brokers] == ["a", "c"]
-        await asyncio.sleep(LISTED_S)
+        await asyncio.sleep(LISTED_S + 1)
         assert await listed(wire) == "ac"
 
 

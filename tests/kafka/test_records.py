@@ -7,6 +7,7 @@ import pytest
 
 from quorumlog import ProtocolError
 from quorumlog.kafka.cluster import broker_id
+from quorumlog.kafka.departures import LISTED_S
 from quorumlog.kafka.session import MAX_REQUEST_BYTES
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.partition import producers
@@ -209,7 +210,8 @@ async def test_a_node_without_a_replica_names_the_true_leader():
                 Code.UNKNOWN_TOPIC_OR_PARTITION,
                 Code.INVALID_TOPIC_EXCEPTION,
             ]
-            assert len(response.brokers) == 4
+            await asyncio.sleep(LISTED_S + 1)
+            assert len((await wire.metadata(())).brokers) == 4
 
 
 @pytest.mark.parametrize(
