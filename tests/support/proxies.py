@@ -98,7 +98,9 @@ def default_limits(text: str) -> str:
 def _can_retry(error):
     """The rule of docs/reference/grpc.md."""
     code, reason = error.code().name, (error.trailing_metadata() or {}).get("quorumlog-reason")
-    if code in ("INTERNAL", "CANCELLED"):
+    if code == "CANCELLED":  # a proxy's reset can replace the status, and leave its reason
+        return True
+    if code == "INTERNAL":
         return reason is None
     if code == "UNIMPLEMENTED":
         return reason is None and "404" in error.details()

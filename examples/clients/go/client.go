@@ -68,9 +68,9 @@ func isRetryable(err error) bool {
 		}
 	}
 	switch failure.Code() {
-	case codes.Unavailable, codes.Unknown, codes.DeadlineExceeded:
+	case codes.Unavailable, codes.Unknown, codes.DeadlineExceeded, codes.Canceled:
 		return isStatus
-	case codes.Internal, codes.Canceled:
+	case codes.Internal:
 		return reason == "" // A proxy has cut the call off.
 	case codes.Unimplemented:
 		return reason == "" && strings.Contains(failure.Message(), "404") // A proxy is starting.

@@ -20,10 +20,10 @@ function isRetryable (error) {
   const { UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, CANCELLED, UNIMPLEMENTED } = grpc.status
   const [reason] = error.metadata?.get('quorumlog-reason') ?? []
   // Without a reason, a proxy has cut the call off.
-  if ([INTERNAL, CANCELLED].includes(error.code)) return !reason
+  if (error.code === INTERNAL) return !reason
   // A proxy is starting.
   if (error.code === UNIMPLEMENTED) return !reason && error.details.includes('404')
-  return [UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED].includes(error.code) || reason === 'OVERLOADED'
+  return [UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, CANCELLED].includes(error.code) || reason === 'OVERLOADED'
 }
 
 /** The nodes of one cluster. Any node accepts every call. If a node fails, the next one is used. */

@@ -65,8 +65,8 @@ final class Nodes {
 
     private static boolean isRetryable(Status status, String reason) {
         return switch (status.getCode()) {
-            case UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED -> true;
-            case INTERNAL, CANCELLED -> reason == null; // A proxy has cut the call off.
+            case UNAVAILABLE, UNKNOWN, DEADLINE_EXCEEDED, CANCELLED -> true;
+            case INTERNAL -> reason == null; // A proxy has cut the call off.
             // A proxy is starting.
             case UNIMPLEMENTED -> reason == null && String.valueOf(status.getDescription()).contains("404");
             default -> "OVERLOADED".equals(reason);
