@@ -372,7 +372,7 @@ class AdminService:
             is_current = await catch_up(self._broker)
         view = self._broker.cluster_status()
         names = sorted(set(request.topics)) or [topic.name for topic in metadata.topics()]
-        return quorumlog_pb2.Metadata(
+        response = quorumlog_pb2.Metadata(
             cluster_id=view.cluster_id,
             nodes=nodes_of(view, metadata),
             topics=[
@@ -386,8 +386,10 @@ class AdminService:
             restored=_restore_message(metadata.restored),
             feature_level=level_text(metadata.level),
             responder=self._broker.node_id,
-            is_current=is_current,
         )
+        if is_current is not None:
+            response.is_current = is_current
+        return response
 
     async def TransferLeadership(
         self, request: quorumlog_pb2.TransferLeadershipRequest, caller: Caller
