@@ -10,7 +10,7 @@ from quorumlog.client import grpc_transport
 from quorumlog.client.grpc_transport import GrpcConnection, GrpcConnector
 from quorumlog.client.routing.kept_streams import KeptStreams
 from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE
-from quorumlog.errors import NodeTooOld, NotFound, QuorumlogError, Unavailable
+from quorumlog.errors import NodeTooOld, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import table_pb2
 from quorumlog.testing import Cluster
@@ -44,6 +44,15 @@ def without_route(text):
     return text.replace("`/`", "`/other`")
 
 
+async def error_with_404(call):
+    """If the body of the response arrives early, gRPC reports a broken stream instead."""
+    while True:
+        with pytest.raises((Unavailable, OutcomeUnknown)) as caught:
+            await call()
+        if "HTTP status 404" in str(caught.value):
+            return caught.value
+
+
 async def test_consumers_and_producers_outlast_a_proxy_without_routes(servers):
     with reserve_port() as port:
         address = text_of(port.getsockname())
@@ -61,8 +70,7 @@ async def test_consumers_and_producers_outlast_a_proxy_without_routes(servers):
                 sending = asyncio.create_task(send(client, "restart", [b"after"], 0))
                 # A new client cannot know whether its address is right, so it gives up soon.
                 async with AsyncClient(address, connect_timeout_s=2) as new:
-                    with pytest.raises(Unavailable, match=r"HTTP status 404.*address is right"):
-                        await new.list_topics()
+                    assert "address is right" in str(await error_with_404(new.list_topics))
             with running_proxy(TRAEFIK, servers, address=address):
                 await sending
                 assert await consuming == [b"before", b"after"]
@@ -73,16 +81,20 @@ async def test_no_kind_of_call_takes_404_for_an_old_node(servers, method):
     request, kind = pb.ProduceRequest(), pb.ProduceResponse
     with running_proxy(TRAEFIK, servers, edit=without_route) as address:
         connection = GrpcConnection(address)
-        duplex = connection.stream(method, kind)
+
+        async def send_after_the_end():
+            stream = connection.stream(method, kind)
+            with pytest.raises(QuorumlogError):
+                await stream.receive()
+            await stream.send(request)
+
         for call in (
             lambda: connection.unary(method, request, kind, 30),
-            connection.stream(method, kind, request).receive,
-            duplex.receive,
-            lambda: duplex.send(request),
+            lambda: connection.stream(method, kind, request).receive(),
+            lambda: connection.stream(method, kind).receive(),
+            send_after_the_end,
         ):
-            with pytest.raises(Unavailable, match="HTTP status 404") as caught:
-                await call()
-            assert caught.value.is_definite
+            assert (await error_with_404(call)).is_definite
         await connection.close()
 
 
