@@ -35,12 +35,13 @@ class LeaderSearch(ABC, Generic[T]):
     Attributes:
         failure: the error to report if there is no time for another attempt.
         failed_address: the node of the last attempt, if another one may do better.
+        unreached: hints to this node are not followed.
     """
 
     failure: QuorumlogError | None = None
     failed_address: str | None = None
     backoff_s = BACKOFF_S
-    _unreached: str | None = None
+    unreached: str | None = None
     _refused_by: str | None = None
 
     async def run(self, rng: Random | None = None) -> T:
@@ -71,11 +72,11 @@ class LeaderSearch(ABC, Generic[T]):
         await self.check_retry(address, error)
         self.failed_address = None if error._signals_overload else address
         if isinstance(error, OutcomeUnknown) or type(error) is Unavailable:
-            self._unreached = address
+            self.unreached = address
 
     def _hint_in(self, error: QuorumlogError, address: str, previous: str | None) -> str | None:
         hint = error.leader if isinstance(error, NotLeader) else None
-        return None if not hint or hint in (address, previous, self._unreached) else hint
+        return None if not hint or hint in (address, previous, self.unreached) else hint
 
     def _keep_cause(
         self, address: str, error: QuorumlogError, left_s: float, *, is_followed: bool

@@ -134,6 +134,8 @@ class _Call(LeaderSearch[MessageT]):
                 raise
             self.failure = error
             return None
+        if hint not in (None, address):
+            self.unreached = hint  # another call has just failed there
         # An attempt without time would only hide the last error.
         return None if self.failure is not None and self._remaining_s() <= 0 else address
 
