@@ -112,8 +112,8 @@ class PartitionRecovery:
             if node in running:
                 raise UnsafeChange(
                     f"{names_of(broker.metadata, [node])} seems to be up, but does not report its "
-                    f"replicas ({error}): upgrade it if it runs an earlier release. If it has just "
-                    "failed, try again in a moment"
+                    f"replicas ({error}): try again in a moment if it has just started or failed, "
+                    "and upgrade it if it runs an earlier release"
                 )
         return sorted(held.keys() - failures.keys()), copies
 
