@@ -29,7 +29,7 @@ from quorumlog.status.reports.usage import DiskFault, Usage
 from quorumlog.status.safety import names_of
 from quorumlog.status.stopping import WAY_OUT_IF_STUCK
 from quorumlog.status.warnings import UNREACHABLE_S
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.types import LOSS_JUMP, METADATA_GROUP, NodeId, RaftGroupId
 
 _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
 """Beyond this size, the description of a topic lacks the states of further replicas."""
@@ -173,7 +173,7 @@ class ReplicationSummary:
             for group, backlogs in states.loading.items()
             for node, backlog in backlogs.items()
             if group == METADATA_GROUP or metadata.group(group) is not None
-            if backlog.error or backlog.total >= _LEAST_LOAD
+            if backlog.error or _is_large(backlog.done, backlog.total)
         )
         for *_, group, node in found[:MAX_PROBLEMS]:
             backlog, partition = states.loading[group][node], metadata.group(group)
@@ -319,3 +319,8 @@ def _replica_messages(
         )
         for replica in replicas
     ]
+
+
+def _is_large(done: int, total: int) -> bool:
+    """A huge ``total`` may be offsets that a recovery has skipped. Those are passed in one step."""
+    return (total if total < LOSS_JUMP else min(done, total - done)) >= _LEAST_LOAD
