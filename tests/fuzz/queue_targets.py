@@ -64,6 +64,7 @@ def _check_value(data: bytes) -> None:
             keys.decode(Owner, data),
             keys.decode(QueueSettings, data),
             keys.decode(Death, data),
+            keys.decode(_Stored, data),
             keys.decode(letters.LetterTopic, data),
             keys.decode(letters.Tally, data),
             keys.decode(letters.Redrive, data),

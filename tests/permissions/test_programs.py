@@ -49,7 +49,7 @@ async def test_a_producer_a_consumer_and_a_worker_need_only_their_shortcuts(secu
 async def test_a_member_that_may_only_write_its_dead_letters_works_on(secured, operator):
     await fill(operator, "scans", 1)
     await fill(operator, "bad-scans", 1, 1)
-    rules = [*Rule.consumer("app", "scans", "tracker"), Rule("app", "write", "topic:bad-scans")]
+    rules = [*Rule.consumer("scan", "scans", "tracker"), Rule("scan", "write", "topic:bad-scans")]
     got = []
 
     async def handle(record):

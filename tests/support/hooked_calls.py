@@ -27,7 +27,8 @@ class HookedConnection:
             async with asyncio.timeout(timeout_s):
                 await asyncio.sleep(cluster.held_s)
                 if cluster.nodes[address].hung:
-                    await asyncio.Future()
+                    await cluster.nodes[address].restarted.wait()
+                    raise OutcomeUnknown(f"{address} has closed the connection")
                 response = call.run_hooks("before", request := copy.copy(request))
                 if inspect.isawaitable(response):
                     response = await response

@@ -55,6 +55,9 @@ class Endpoint:
     up: bool = True
     hung: bool = False
 
+    def __post_init__(self):
+        self.restarted = asyncio.Event()
+
 
 class HookedCluster:
     """A connector to ``node1:7400`` and so on. ``node1`` leads the metadata.
@@ -276,6 +279,8 @@ class HookedCluster:
 
     def start(self, address):
         self.nodes[address].up, self.nodes[address].hung = True, False
+        self.nodes[address].restarted.set()
+        self.nodes[address].restarted.clear()
         self.brokers.states.pop(self.nodes[address].node_id, None)
 
     def fall_behind(self, address, snapshot=None):
