@@ -162,7 +162,7 @@ def test_only_poison_records_become_dead_letters(database, service, scanner):
         service.stop_oldest()
     while time.monotonic() < back_at_s:
         scanner.scan_all()
-        time.sleep(1)
+        time.sleep(1)  # paces the input while the outage lasts
     database.start()
     scanner.scan_all(2)
     service.wait_for("the backlog", lambda: service.group.describe().lag == 0)
