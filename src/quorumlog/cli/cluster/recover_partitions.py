@@ -174,7 +174,8 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
     )
     yield (
         "a consumer whose checkpoint is lost begins at its `start` again, and with latest it skips "
-        "records: stop it, and after the recovery use `quorumlog checkpoint set`"
+        "records: stop it, and set its checkpoint after the recovery (see "
+        "`quorumlog checkpoint set --help`)"
     )
     yield (
         "exactly-once groups, append_once and outboxes do not write their lost outputs again: "

@@ -550,8 +550,8 @@ def _checkpoint_out_of_range(node: NodeFacts) -> Iterator[Finding]:
         delete = command_line("quorumlog checkpoint delete {} {}", topic, name)
         yield _of_reader(
             f"records of {topic} were deleted before checkpoint {name} has reached them",
-            f"`{listing}` names the partitions. Stop the consumer, and move each with `quorumlog "
-            f"checkpoint set` and --to earliest --partition N. If it is not used, run `{delete}`.",
+            f"`{listing}` names the partitions. Stop the consumer, and set each to the earliest "
+            f"offset (see `quorumlog checkpoint set --help`). If it is not used, run `{delete}`.",
             node,
             name,
             topic,
