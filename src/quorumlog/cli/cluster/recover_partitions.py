@@ -174,7 +174,7 @@ def _topic_consequences(step: "PartitionRecovery") -> Iterator[str]:
     )
     yield (
         "a consumer whose checkpoint is lost begins at its `start` again, and with latest it skips "
-        "records: stop it, and set its checkpoint after the recovery (see "
+        "records: stop that consumer, and set its checkpoint after the recovery (see "
         "`quorumlog checkpoint set --help`)"
     )
     yield (
