@@ -21,10 +21,10 @@ from upgrade.release import RELEASES, source_of
 
 _NO_TOPIC_IDS = (
     "Release 0.1 uses the topic that has the name, as its own clients expect. Every request has "
-    "an id, so a refusal would make such nodes unusable. upgrade.md says so."
+    "an id, so a refusal would make such nodes unusable. upgrade-older.md says so."
 )
 _NO_EPOCHS = "The response has no epoch, so the client does not trust a refusal after a retry."
-_ALWAYS_FORCED = "Release 0.2 makes every change, as with force. upgrade.md says so."
+_ALWAYS_FORCED = "Release 0.2 makes every change, as with force. upgrade-older.md says so."
 _NOT_FILTERED = "The response lacks is_filtered, so the receiver applies the filter."
 _NO_NEW_CODECS = "Below level 0.4, no batch has a codec that depends on it."
 _NO_USAGE = "The response has no size and no rates, which means unknown."

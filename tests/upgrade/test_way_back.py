@@ -32,7 +32,7 @@ from upgrade.release import (
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 
-PAGE = ROOT / "docs" / "operations" / "upgrade.md"
+PAGE = ROOT / "docs" / "operations" / "upgrade-older.md"
 MARK = quorumlog.__version__[2]
 """What the programs below append when they run with this release."""
 
