@@ -13,7 +13,8 @@ _log = get_logger(__name__)
 @subclassable
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """The records ``[start_offset, end_offset)`` of a partition, which a result does not have.
+    """The records ``[start_offset, end_offset)`` of a partition, which a backup, a restore or an
+    import has not copied. Its result lists these as ``left_out``.
 
     Attributes:
         partition: ``TOPIC/NUMBER``. If that is not known, its Raft group or its directory.

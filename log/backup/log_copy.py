@@ -57,7 +57,8 @@ _CHUNK_BYTES: Final = 1024 * 1024
 @subclassable
 @dataclass(frozen=True, slots=True)
 class CopiedLog:
-    """What a copy contains: the records ``[start_offset, end_offset)``.
+    """The result of ``backup`` and ``restore``: the copy has the records
+    ``[start_offset, end_offset)``.
 
     Attributes:
         start_index: index of the first batch.

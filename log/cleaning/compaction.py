@@ -38,7 +38,7 @@ _PRODUCERS_PART: Final = 8
 @subclassable
 @dataclass(frozen=True, slots=True)
 class CompactionReport:
-    """The result of a pass.
+    """The result of a compaction pass of an embedded log: ``log.housekeep().compaction``.
 
     Attributes:
         is_complete: False: the pass was stopped. What it did so far counts.

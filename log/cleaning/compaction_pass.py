@@ -61,7 +61,7 @@ class CompactionContext:
 
 @dataclass(slots=True)
 class Totals:
-    """The results of a pass so far.
+    """The counts of a compaction pass so far: ``log.housekeep().compaction.totals``.
 
     Attributes:
         keys: number of keys in the map.

@@ -43,7 +43,8 @@ _MAX_S: Final = 1000 * 366 * 86_400
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Compaction:
-    """How a log is compacted. At least the newest record of each key is kept.
+    """How a log is compacted. At least the newest record of each key is kept. Pass it as
+    ``compaction`` to ``quorumlog.open``. A topic takes a ``TopicConfig`` instead.
 
     Attributes:
         min_dirty_ratio: a pass is due when this fraction of the sealed segments, by size, was never

@@ -32,7 +32,7 @@ T = TypeVar("T")
 @subclassable
 @dataclass(frozen=True, slots=True)
 class MaintenanceReport:
-    """The result of one run.
+    """The result of ``log.housekeep``: what one run of retention and compaction has done.
 
     Attributes:
         start_offset: the start of the log now.

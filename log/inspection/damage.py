@@ -8,7 +8,7 @@ from quorumlog.types import Index, Offset, Term, subclassable
 
 
 class Severity(StrEnum):
-    """How serious a finding is."""
+    """How serious a problem in the files of a log is: ``Finding.severity``."""
 
     DAMAGE = "damage"
     """Written data cannot be read, or cannot be trusted."""
@@ -19,7 +19,8 @@ class Severity(StrEnum):
 
 
 class Flaw(StrEnum):
-    """The kind of a finding. The values are part of ``--json``."""
+    """The kind of a problem in the files of a log: ``Finding.flaw``. The values are part of
+    ``--json``."""
 
     UNREADABLE = "unreadable"
     """The disk returns an error."""
@@ -73,7 +74,8 @@ class Flaw(StrEnum):
 
 
 class Span(NamedTuple):
-    """A half-open range of indexes or of offsets. A bound is None if it is unknown."""
+    """A half-open range that a ``Finding`` affects: its ``indexes`` or ``offsets``. A bound is None
+    if it is unknown."""
 
     start: int | None
     end: int | None
@@ -87,7 +89,7 @@ class Span(NamedTuple):
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One finding.
+    """A problem in the files of a log. An embedded log lists these as ``scrub_findings``.
 
     Attributes:
         file: path of the file or directory.

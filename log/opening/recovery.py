@@ -58,7 +58,7 @@ _REWRITE_BYTES: Final = 1024 * 1024
 @subclassable
 @dataclass(frozen=True, slots=True)
 class RecoveryReport:
-    """What opening a log found and did.
+    """What opening a log found and did, as after a crash. An embedded log has it as ``recovery``.
 
     Attributes:
         was_closed: the log was closed cleanly, so nothing had to be scanned.

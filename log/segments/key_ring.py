@@ -47,8 +47,11 @@ _FILE_COMMENT = (
 
 
 class KeyRing:
-    """Keys by name, one of which is active, and the source of random bytes for salts and nonces.
-    Immutable.
+    """The keys for encryption at rest. Read a key file with ``KeyRing.load``, and pass the result
+    as ``keys`` to ``open``, ``follow`` or ``restore``.
+
+    It has keys by name, one of which is active, and the source of random bytes for salts and
+    nonces. It is immutable.
 
     Attributes:
         path: the key file that it was loaded from, or an empty string.

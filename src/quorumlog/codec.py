@@ -23,7 +23,8 @@ from quorumlog.types import RecordData, RecordLike, V
 
 @dataclass(frozen=True)
 class Codec(Generic[V]):
-    """A function that encodes a value, and one that decodes it.
+    """A function that encodes a value, and one that decodes it. Pass it as ``codec`` to a producer,
+    consumer, queue, table or log whose values are not bytes.
 
     For example ``quorumlog.JSON``, or ``Codec(str.encode, bytes.decode)`` for text.
 

@@ -113,7 +113,8 @@ class LocatedRecord(Protocol):
 
 
 class QuorumlogError(Exception):
-    """The base class of all errors of this package."""
+    """The base class of all errors of this package. Around a write, catch ``OutcomeUnknown`` first.
+    For the others, ``retryable`` tells whether the same call may succeed later."""
 
     retryable: ClassVar[bool] = False
     reason: ClassVar[str] = "INTERNAL"
@@ -145,13 +146,15 @@ class QuorumlogError(Exception):
 
 
 class InvalidArgument(QuorumlogError, ValueError):
-    """The request can never succeed as it is. The message names the argument."""
+    """An argument has a wrong type or value, so a retry cannot succeed. Correct the argument that
+    the message names."""
 
     reason = "INVALID_ARGUMENT"
 
 
 class RecordTooLarge(InvalidArgument):
-    """A record has ``size_bytes``, which is more than ``limit_bytes``."""
+    """A record has ``size_bytes``, which is more than ``limit_bytes``. Split it, or keep the
+    payload elsewhere and store a reference."""
 
     reason = "RECORD_TOO_LARGE"
 
@@ -168,7 +171,8 @@ class RecordTooLarge(InvalidArgument):
 
 
 class RecordIdReused(InvalidArgument):
-    """The log has another record with the id of a new one. Nothing was appended."""
+    """The log has another record with the id of a new one. Nothing was appended. Use a new id for
+    each record or event, and retry an append unchanged."""
 
     reason = "RECORD_ID_REUSED"
 
@@ -185,13 +189,16 @@ class RecordIdReused(InvalidArgument):
 
 
 class InvalidBatch(InvalidArgument):
-    """The body of a batch has a wrong checksum, record count or encoding."""
+    """The body of a batch has a wrong checksum, record count or encoding. If a consumer raises it,
+    check the network. If a node refuses a batch with it, correct the client that has encoded the
+    batch."""
 
     reason = "INVALID_BATCH"
 
 
 class ConfigError(InvalidArgument):
-    """A setting is unknown, or has an invalid value."""
+    """A setting is unknown or invalid, or names a file that cannot be used. Correct the setting
+    that the message names."""
 
     reason = "CONFIG_ERROR"
     _may_be_temporary: bool = False
@@ -199,19 +206,21 @@ class ConfigError(InvalidArgument):
 
 
 class CodecUnavailable(ConfigError):
-    """The client or node that raises this error lacks the library of the requested codec."""
+    """A compression library is missing on the client or the node, or an event has an unknown codec.
+    Install the extra that the message names, or register the codec."""
 
     reason = "CODEC_UNAVAILABLE"
 
 
 class NotFound(QuorumlogError, LookupError):
-    """What the request names does not exist."""
+    """What the request names does not exist. Check the name. For a topic or a group, catch the
+    subclass ``UnknownTopic`` or ``UnknownGroup``."""
 
     reason = "NOT_FOUND"
 
 
 class UnknownTopic(NotFound):
-    """No topic has the name ``topic``."""
+    """No topic has the name ``topic``. Check the name, or call ``client.create_topic`` first."""
 
     reason = "UNKNOWN_TOPIC"
 
@@ -227,6 +236,7 @@ class UnknownTopic(NotFound):
 
 class TopicRecreated(NotFound):
     """The requested topic was deleted or is of another cluster, and another one has its name.
+    Discard the offsets of the old topic, and create a new consumer or producer.
 
     ``topic_id`` is the requested id, and ``current_id`` that of the existing topic.
     """
@@ -258,6 +268,7 @@ class TopicRecreated(NotFound):
 
 class ClusterRestored(TopicRecreated):
     """The cluster was restored from a backup, and ``topic_id`` is not of the restored cluster.
+    Restart the program, and let it continue from the restored data.
 
     ``backup_ms`` is the time of the backup, in ms since the Unix epoch. The reason is that of the
     base class, because clients of release 0.2 know only that.
@@ -280,7 +291,8 @@ class ClusterRestored(TopicRecreated):
 
 
 class PartitionOutOfRange(NotFound):
-    """The topic has only ``partitions`` partitions, and ``partition`` is not among them."""
+    """The topic has only ``partitions`` partitions, and ``partition`` is not among them. Correct
+    the number, which counts from 0, or add partitions with ``client.alter_topic``."""
 
     reason = "PARTITION_OUT_OF_RANGE"
 
@@ -302,7 +314,7 @@ class PartitionOutOfRange(NotFound):
 
 
 class UnknownGroup(NotFound):
-    """No consumer group or queue has the name ``group``."""
+    """No consumer group or queue has the name ``group``. Check it with ``client.list_groups``."""
 
     reason = "UNKNOWN_GROUP"
 
@@ -315,7 +327,8 @@ class UnknownGroup(NotFound):
 
 
 class TopicExists(QuorumlogError):
-    """A topic with the name ``topic`` exists already."""
+    """A topic with the name ``topic`` exists already. To accept that, pass ``exist_ok=True`` to
+    ``create_topic``."""
 
     reason = "TOPIC_EXISTS"
 
@@ -328,7 +341,8 @@ class TopicExists(QuorumlogError):
 
 
 class PermissionDenied(QuorumlogError):
-    """The caller may not do this. Attributes that do not apply are empty."""
+    """``principal`` may not do ``operation`` on ``resource``. Ask an operator for a rule that
+    allows it. Attributes that do not apply are empty."""
 
     reason = "PERMISSION_DENIED"
 
@@ -347,7 +361,8 @@ class PermissionDenied(QuorumlogError):
 
 class Unauthenticated(PermissionDenied):
     """The token is unknown, revoked or expired, the certificate has no principal, or the caller has
-    neither and needs one."""
+    neither and needs one. Pass a valid ``token`` or ``tls`` to ``connect``, and check it with
+    ``client.whoami``."""
 
     reason = "UNAUTHENTICATED"
 
@@ -357,8 +372,8 @@ class Unauthenticated(PermissionDenied):
 
 
 class UnsafeChange(QuorumlogError):
-    """The change is refused because of the present state of the cluster. The message says what to
-    do."""
+    """A change of the cluster or of a topic is refused, because it could lose records or a
+    majority, or harm what depends on them. The message says what to do."""
 
     reason = "UNSAFE_CHANGE"
 
@@ -371,7 +386,8 @@ class UnreviewedLoss(UnsafeChange):
 
 
 class UndecodableValue(QuorumlogError, ValueError):
-    """A codec cannot decode the value of ``record``, which has the bytes.
+    """A codec cannot decode the value of ``record``, which has the bytes. Check that the writer
+    uses the same codec, or catch the error to skip the record.
 
     The position of the consumer is after this record, so iterating continues with the next one.
     So does a read of an embedded log, whose records have no ``topic`` and ``partition``.
@@ -394,7 +410,8 @@ class UndecodableValue(QuorumlogError, ValueError):
 
 
 class UndecodableEvent(QuorumlogError, ValueError):
-    """The data of an event does not fit the class of its type. The other fields can be read."""
+    """The data of an event does not fit the class of its type. The other fields can be read. If the
+    class has changed, register an upgrade in its ``EventTypes``."""
 
     reason = "UNDECODABLE_EVENT"
 
@@ -408,13 +425,15 @@ class UndecodableEvent(QuorumlogError, ValueError):
 
 
 class UnknownEventType(QuorumlogError, LookupError):
-    """No class is registered for the type of an event, or no type for its class."""
+    """No class is registered for the type of an event, or no type for its class. Register it in the
+    ``EventTypes`` of the store."""
 
     reason = "UNKNOWN_EVENT_TYPE"
 
 
 class OffsetOutOfRange(QuorumlogError, LookupError):
-    """A valid offset is ``start <= offset <= end``. At ``end``, a reader waits for the next record.
+    """A read has asked for an offset that was deleted, or is beyond the end. Continue at one with
+    ``start <= offset <= end``. At ``end``, a reader waits for the next record.
 
     Consumers set ``topic`` and ``partition``, so that the program can ``seek``.
     """
@@ -439,6 +458,7 @@ class OffsetOutOfRange(QuorumlogError, LookupError):
 
 class HistoryLost(QuorumlogError):
     """A reader of events cannot continue at ``position``, because the events before it are lost.
+    Rebuild what was derived from them, or accept the loss and continue at ``end``.
 
     A recovery or a repair has given up the positions ``[start, end)``. New events begin at ``end``.
     An event store that has seen a lost event also raises it in reads of streams and in conditional
@@ -462,7 +482,8 @@ class HistoryLost(QuorumlogError):
 
 
 class IndexOutOfRange(QuorumlogError, LookupError):
-    """The log does not have the batch with this index, or no longer has it."""
+    """The log does not have the batch with this index, or no longer has it. Only the internal
+    ``quorumlog.log`` raises it: programs catch ``OffsetOutOfRange``."""
 
     reason = "INDEX_OUT_OF_RANGE"
 
@@ -477,7 +498,9 @@ class IndexOutOfRange(QuorumlogError, LookupError):
 
 
 class Unavailable(QuorumlogError):
-    """The request cannot be served now. It may succeed later, or at another node."""
+    """The request cannot be served now, as when no node or no leader has responded in time. A
+    client has retried already, so back off before you retry. If it lasts, check the address, and
+    that a majority of the nodes runs."""
 
     retryable = True
     reason = "UNAVAILABLE"
@@ -489,7 +512,11 @@ class Unavailable(QuorumlogError):
 
 
 class NotLeader(Unavailable):
-    """The node is not the leader. ``leader`` is the leader's ``host:port``, or None if unknown."""
+    """The node is not the leader. ``leader`` is the leader's ``host:port``, or None if unknown.
+
+    A client finds the leader by itself, and raises this only if it reaches none in time. Handle it
+    as ``Unavailable``.
+    """
 
     reason = "NOT_LEADER"
 
@@ -502,21 +529,30 @@ class NotLeader(Unavailable):
 
 
 class Overloaded(Unavailable):
-    """A limit of concurrent work or of memory is reached. The request may succeed later."""
+    """A limit of concurrent work or of memory is reached, and the call had no effect. Back off, and
+    make fewer calls at once.
+
+    For appends and table writes, ``except OutcomeUnknown`` catches it too, so catch it first.
+    """
 
     reason = "OVERLOADED"
     _signals_overload = True
 
 
 class OutcomeUnknown(QuorumlogError):
-    """The request may or may not have taken effect. Idempotent producers can send it again."""
+    """A write got no result: it may have taken effect, or may do so yet.
+
+    Read to find out, or retry and accept a duplicate. A retry is safe if it has the same ids, as
+    with ``append_once``, the ids of events or a ``command_id``. A second ``producer.send`` is a new
+    record.
+    """
 
     reason = "OUTCOME_UNKNOWN"
 
 
 class Refused(QuorumlogError):
-    """The user's state machine refused a command. Its ``apply`` raises this, and so does
-    ``propose`` (:mod:`quorumlog.replicated`)."""
+    """Raise it in ``Machine.apply`` to refuse a command. ``Replicated.propose`` then raises it as
+    the answer to that command."""
 
     reason = "REFUSED"
 
@@ -529,7 +565,8 @@ class Conflict(QuorumlogError):
 
 
 class WrongExpectedOffset(Conflict):
-    """The log ended at ``end``, not at ``expected``. Nothing was appended."""
+    """The condition of ``append_at`` or ``expected_end`` was not met: the log ended at ``end``, not
+    at ``expected``. Nothing was appended. Read the new records, and decide again."""
 
     reason = "WRONG_EXPECTED_OFFSET"
 
@@ -568,7 +605,8 @@ class FailedOffset(NamedTuple):
 
 
 class ConditionFailed(Conflict):
-    """Conditions of an append were not met. Nothing was appended.
+    """Conditions of ``append_keyed`` were not met. Nothing was appended. Read the keys or the
+    checkpoint, and decide again.
 
     Attributes:
         failed: all keys that are not as expected.
@@ -620,7 +658,8 @@ class FailedVersion(NamedTuple):
 
 
 class WrongExpectedVersion(Conflict):
-    """Streams of an event store are not at the expected versions. Nothing was appended.
+    """Streams of an event store are not at the expected versions. Nothing was appended. Load them
+    and decide again, or let ``Aggregates.execute`` do that.
 
     ``failed`` lists all of them.
     """
@@ -679,7 +718,8 @@ class FailedComparison(NamedTuple):
 
 
 class ComparisonFailed(Conflict):
-    """Keys of a table are not as expected. Nothing was changed. ``failed`` lists all of them."""
+    """Keys of a table are not as expected. Nothing was changed. ``failed`` lists all of them. Read
+    them, and decide again."""
 
     reason = "COMPARISON_FAILED"
 
@@ -701,7 +741,8 @@ class ComparisonFailed(Conflict):
 
 
 class RevisionCompacted(QuorumlogError, LookupError):
-    """Compaction, a recovery or a restore has removed changes that a watch needs.
+    """Compaction, a recovery or a restore has removed changes that a watch needs. List the keys
+    again, and watch from the revision after that of the listing.
 
     The table has all changes from ``resume_revision`` on.
     """
@@ -723,7 +764,9 @@ class RevisionCompacted(QuorumlogError, LookupError):
 
 
 class TableFull(QuorumlogError):
-    """The write would make the table larger. Writes that do not are still accepted."""
+    """A write would make a table larger than ``limit_bytes``. Writes that do not enlarge it are
+    still accepted. Delete keys, or use several tables. For ``append_once``, use a shorter
+    ``window_s``."""
 
     reason = "TABLE_FULL"
 
@@ -740,7 +783,8 @@ class TableFull(QuorumlogError):
 
 
 class QuotaExceeded(QuorumlogError):
-    """The request would exceed a quota, and has changed nothing.
+    """The request would exceed a quota, and has changed nothing. Free some of what ``limit``
+    counts, or ask an operator to raise the quota.
 
     Attributes:
         subject: that of the quota, such as ``principal:billing`` or ``prefix:acme.``.
@@ -759,7 +803,8 @@ class QuotaExceeded(QuorumlogError):
 
 
 class LeaseEnded(QuorumlogError):
-    """The lease with the id ``lease`` has expired or was revoked, or belongs to another table."""
+    """The lease with the id ``lease`` has expired or was revoked, or belongs to another table.
+    Create a new lease, and put its keys again."""
 
     reason = "LEASE_ENDED"
     _MESSAGE = "lease {} has ended, or is one of another table: create a new lease"
@@ -773,7 +818,8 @@ class LeaseEnded(QuorumlogError):
 
 
 class LockLost(LeaseEnded):
-    """The holder with the token ``lease`` no longer has its lock, or no longer leads."""
+    """The holder with the token ``lease`` no longer has its lock, or no longer leads. Stop the work
+    that needs the lock, and acquire it again."""
 
     reason = "LOCK_LOST"
     _MESSAGE = (
@@ -783,20 +829,23 @@ class LockLost(LeaseEnded):
 
 
 class TimedOut(QuorumlogError, TimeoutError):
-    """A call has waited for its whole ``timeout_s``. It has changed nothing."""
+    """A call has waited for its whole ``timeout_s``. It has changed nothing. Call it again to keep
+    waiting."""
 
     retryable = True
     reason = "TIMED_OUT"
 
 
 class LockBusy(TimedOut):
-    """Another process held the lock for the whole time that this one was willing to wait."""
+    """Another process held the lock for the whole time that this one was willing to wait. Pass a
+    longer ``timeout_s``, or skip the work."""
 
     reason = "LOCK_BUSY"
 
 
 class AssignmentLost(QuorumlogError):
-    """A member of a group has lost its partitions or its jobs. It joins the group again."""
+    """A member of a group has lost its partitions or its jobs. It joins the group again. Continue
+    to read: the unfinished records are delivered again, perhaps to another member."""
 
     reason = "ASSIGNMENT_LOST"
 
@@ -812,13 +861,15 @@ class AssignmentLost(QuorumlogError):
 
 
 class ProjectionError(QuorumlogError):
-    """The base class of the errors of projections (:mod:`quorumlog.projections`)."""
+    """The base class of the errors of projections (:mod:`quorumlog.projections`). Catch it around
+    ``start``, ``run`` or ``wait_for`` of a runner to learn that it cannot continue."""
 
     reason = "PROJECTION_ERROR"
 
 
 class ProjectionLocked(ProjectionError):
-    """Another runner applies the events of this projection, in this process or another."""
+    """Another runner applies the events of this projection, in this process or another. Stop that
+    runner, or wait for it with ``wait_for_lock=True``."""
 
     retryable = True
     reason = "PROJECTION_LOCKED"
@@ -836,7 +887,8 @@ class ProjectionLocked(ProjectionError):
 
 
 class ProjectionReplaced(ProjectionError):
-    """Version ``live`` of the projection has replaced ``version``, which gets no further events."""
+    """Version ``live`` of the projection has replaced ``version``, which gets no further events.
+    This is normal during a deployment: run only the later version."""
 
     reason = "PROJECTION_REPLACED"
 
@@ -854,7 +906,8 @@ class ProjectionReplaced(ProjectionError):
 
 
 class ProjectionFailed(ProjectionError):
-    """A handler failed repeatedly. The read model has the events before ``position``.
+    """A handler failed repeatedly. The read model has the events before ``position``. Correct the
+    handler and start a new runner, or skip such events with ``set_aside=True``.
 
     The exception of the handler is the ``__cause__``.
     """
@@ -876,7 +929,9 @@ class ProjectionFailed(ProjectionError):
 
 
 class ForeignReadModel(ProjectionError):
-    """A read model contains an event that the event store does not have at this position."""
+    """A read model contains an event that the event store does not have at this position. Use the
+    database that belongs to the store, or increase the version of the projection to build it again.
+    """
 
     reason = "FOREIGN_READ_MODEL"
 
@@ -895,7 +950,8 @@ class ForeignReadModel(ProjectionError):
 
 
 class StaleFencingToken(QuorumlogError):
-    """A writer with a newer token has fenced the partition or the key. Nothing was written."""
+    """A writer with a newer token has fenced the partition or the key. Nothing was written. Stop
+    writing, and acquire the lock again to get a newer token."""
 
     reason = "STALE_FENCING_TOKEN"
 
@@ -912,13 +968,15 @@ class StaleFencingToken(QuorumlogError):
 
 
 class SequenceError(QuorumlogError):
-    """The base class of errors in the numbers with which a producer marks its batches."""
+    """The base class of errors in the numbers with which a producer marks its batches. Python
+    producers handle them. A client of your own must retry its batches unchanged."""
 
     reason = "SEQUENCE_ERROR"
 
 
 class OutOfOrderSequence(SequenceError):
-    """A batch has left a gap in its producer's sequence. Send the missing batches first."""
+    """A batch has left a gap in its producer's sequence. Send the missing batches first. Python
+    producers do that by themselves."""
 
     retryable = True
     reason = "OUT_OF_ORDER_SEQUENCE"
@@ -937,7 +995,7 @@ class OutOfOrderSequence(SequenceError):
 class ProducerForgotten(OutOfOrderSequence):
     """The partition no longer knows this producer, because its batches have left the log, usually
     over a day ago. So it cannot know whether this batch was among them. Continue with a new
-    producer id."""
+    producer id. Python producers do that by themselves."""
 
     retryable = False
     reason = "PRODUCER_FORGOTTEN"
@@ -951,25 +1009,31 @@ class ProducerForgotten(OutOfOrderSequence):
 
 
 class DuplicateSequence(SequenceError):
-    """The batch was appended earlier, at an offset that the leader no longer knows."""
+    """The batch was appended earlier, at an offset that the leader no longer knows. Treat it as
+    success, as Python producers do."""
 
     reason = "DUPLICATE_SEQUENCE"
 
 
 class ProducerFenced(SequenceError):
-    """A newer epoch of this producer exists, so this one may not append any more."""
+    """A newer epoch of this producer exists, so this one may not append any more. In a client of
+    your own, use each producer id in one place only."""
 
     reason = "PRODUCER_FENCED"
 
 
 class StorageError(QuorumlogError):
-    """The base class of errors of files and of object storage."""
+    """A disk, a file system or object storage has reported an error. Check the device or the bucket
+    that the message names. Subclasses such as ``DiskFull`` and ``Corrupt`` tell the common causes.
+    """
 
     reason = "STORAGE_ERROR"
 
 
 class Corrupt(StorageError):
-    """Written data, which may be acknowledged, is damaged or missing.
+    """Written data, which may be acknowledged, is damaged or missing. Restore a backup, or run
+    ``quorumlog log verify`` and then ``quorumlog log repair``. In a cluster, a replica recovers
+    from the others by itself.
 
     ``position`` is the byte position of the damage in ``file``.
     """
@@ -1005,7 +1069,8 @@ class Corrupt(StorageError):
 
 
 class IncompleteLog(Corrupt):
-    """Files of a log are missing or outdated, so acknowledged records are missing.
+    """Files of a log are missing or outdated, so acknowledged records are missing. Restore the
+    whole directory from one backup, or accept the loss with ``quorumlog log repair``.
 
     ``file`` is the first file that is missing or does not match the others.
     """
@@ -1018,7 +1083,9 @@ class IncompleteLog(Corrupt):
 
 
 class ForeignLog(Corrupt):
-    """The directory of a replica is a copy of another one, or a program appended records to it.
+    """The directory of a replica is a copy of another one, or a program appended records to it. In
+    a cluster, the node replaces it by itself. If it is the only copy, the message says how to keep
+    it.
 
     ``file`` is the directory.
     """
@@ -1038,123 +1105,143 @@ class ForeignLog(Corrupt):
 
 
 class DiskFull(StorageError):
-    """The disk has too little space. The call may succeed when there is space again."""
+    """The disk has too little space, or too many files are open. Make space or raise the limit, and
+    retry."""
 
     retryable = True
     reason = "DISK_FULL"
 
 
 class LogFenced(StorageError):
-    """An fsync has failed, so this log accepts no further data."""
+    """An fsync has failed, so this log accepts no further data. The writes that waited for it may
+    or may not be stored. Check the disk, and then open the log again or restart the node."""
 
     reason = "LOG_FENCED"
 
 
 class LogLocked(StorageError):
-    """Another process has the directory open for writing."""
+    """Another process has the directory open for writing. Stop that process, or read the log with
+    ``quorumlog.follow``. Processes that all write need ``connect("file:DIRECTORY")``, without
+    ``exclusive``."""
 
     reason = "LOG_LOCKED"
 
 
 class KeyMissing(StorageError):
-    """The key with which data was encrypted is not among the given keys."""
+    """The key with which data was encrypted is not among the given keys. Pass the key file that has
+    it: as ``keys`` for a log, or as ``subject_keys`` for the personal data of events."""
 
     reason = "KEY_MISSING"
 
 
 class WrongKey(StorageError):
-    """The key ring has another key under the name of the one that is needed."""
+    """The key ring has another key under the name of the one that is needed. Restore the key file
+    with which the data was written."""
 
     reason = "WRONG_KEY"
 
 
 class UnusableDirectory(StorageError):
-    """A path is missing, is not writable, or is not a suitable directory."""
+    """A path is missing, is not writable, or is not a suitable directory. Correct the path or its
+    permissions."""
 
     reason = "UNUSABLE_DIRECTORY"
 
 
 class OwnedByNode(UnusableDirectory):
-    """A program tried to open a log in the data directory of a node."""
+    """A program tried to open a log in the data directory of a node. Read it with
+    ``quorumlog.follow``, and write through a client from ``connect``."""
 
     reason = "OWNED_BY_NODE"
 
 
 class IdentityError(QuorumlogError):
-    """The base class of errors in which data or a node is not the one that was expected."""
+    """The base class of errors in which data or a node is not the one that was expected. Check the
+    addresses and the directory, and that all nodes of a ``Replicated`` have the same ``peers``."""
 
     reason = "IDENTITY_ERROR"
 
 
 class WrongCluster(IdentityError):
-    """The data or the peer belongs to another cluster, or the addresses of a client do."""
+    """The data or the peer belongs to another cluster, or the addresses of a client do. Correct the
+    data directory or the addresses."""
 
     reason = "WRONG_CLUSTER"
 
 
 class DirectoryChanged(IdentityError):
-    """The path of a ``file:`` address no longer leads to the data that this client has used."""
+    """The path of a ``file:`` address no longer leads to the data that this client has used. Move
+    the directory back, or restart the program."""
 
     reason = "DIRECTORY_CHANGED"
 
 
 class DuplicateNode(IdentityError):
-    """Another live node has the id of this one."""
+    """Another live node has the id of this one. Stop one of them, and never start a copy of a data
+    directory."""
 
     reason = "DUPLICATE_NODE"
 
 
 class NodeRemoved(IdentityError):
-    """The node was removed from its cluster, and its data directory cannot be used again."""
+    """The node was removed from its cluster, and its data directory cannot be used again. Start it
+    with an empty directory, as a new node."""
 
     reason = "NODE_REMOVED"
 
 
 class AddressInUse(QuorumlogError):
-    """A port cannot be opened, because it is in use."""
+    """A node cannot listen at its address, because the port is in use. Stop the process that has
+    it, or choose another port."""
 
     reason = "ADDRESS_IN_USE"
 
 
 class ProtocolError(QuorumlogError):
-    """A peer has sent invalid data."""
+    """A peer has sent invalid data. Check that the address belongs to a quorumlog node, and that
+    the releases of both sides fit together."""
 
     reason = "PROTOCOL_ERROR"
 
 
 class NodeTooOld(ProtocolError):
     """A node lacks a call or an option that the request needs, and has not carried it out. The
-    message names the node and what it lacks."""
+    message names the node and what it lacks. Upgrade the nodes, or omit the option."""
 
     reason = "NODE_TOO_OLD"
 
 
 class ForeignPeer(ProtocolError):
-    """A gossip peer has another label, or none of this node's keys."""
+    """A gossip peer has another label, or none of this node's keys. A node logs this, and ignores
+    the message. Give all nodes the same label and keys."""
 
     reason = "FOREIGN_PEER"
 
 
 class ReplayedPacket(ProtocolError):
-    """A gossip packet was received before."""
+    """A gossip packet was received before. A node logs this, and ignores the packet. Check the
+    network only if it happens often."""
 
     reason = "REPLAYED_PACKET"
 
 
 class OversizedMessage(ProtocolError):
-    """A message exceeds its limit."""
+    """A gossip message exceeds its limit. A node logs this, and ignores the message. Check what
+    sends it."""
 
     reason = "OVERSIZED_MESSAGE"
 
 
 class IncompatibleMember(ProtocolError):
-    """A gossip member does not support the protocol versions of the others."""
+    """A gossip member does not support the protocol versions of the others. Upgrade that member, or
+    stop it."""
 
     reason = "INCOMPATIBLE_MEMBER"
 
 
 class Closed(QuorumlogError):
-    """An object was used after ``close``, or before ``start``."""
+    """An object was used after ``close``, or before ``start``. Use it inside its ``with`` block, or
+    create a new one. A write that was in progress may have taken effect."""
 
     reason = "CLOSED"
 
@@ -1170,6 +1257,7 @@ class WrongContext(Closed, RuntimeError):
 
 
 class InvariantViolation(QuorumlogError):
-    """A rule of quorumlog itself was broken, which is a bug."""
+    """A rule of quorumlog was broken, which is a bug. Do not retry: report it, or correct your
+    state machine if the message names one of its methods."""
 
     reason = "INVARIANT_VIOLATION"

@@ -103,7 +103,8 @@ TRACE_HEADERS: Final = (TRACE_PARENT, "tracestate")
 
 
 class Record(NamedTuple, Generic[V_co]):
-    """A record that was read.
+    """A record that ``read`` of an embedded log returns. Consumers return a ``ConsumedRecord``, and
+    a record to write is a ``RecordData``.
 
     ``timestamp_ms`` is the time at which the leader appended it, in milliseconds since the Unix
     epoch. It never decreases within a partition. A record without a value is a tombstone.
@@ -242,6 +243,9 @@ def _delete_unless_field(self: Any, name: str) -> None:
 class RecordData(Generic[V_co]):
     """A record to write. The log assigns the offset and the time of the append.
 
+    Use it for a record with headers or a timestamp in calls that take many records, such as
+    ``send_many`` and ``append_batch``. Otherwise a value or ``(key, value)`` is enough.
+
     A key or the value of a header may be a str, which is stored as UTF-8 and read back as bytes.
     ``timestamp`` is the time of the event: a datetime with a time zone, or milliseconds since 1970.
     The attribute has the milliseconds. Readers get it as ``event_time``.
@@ -282,7 +286,8 @@ _set_value, _set_key, _set_headers, _set_timestamp = (
 
 
 class KeyState(Enum):
-    """The state of a key, as the condition of an append."""
+    """The type of ``quorumlog.ABSENT`` and ``quorumlog.PRESENT``, which are conditions of a write.
+    Use it in annotations, and these two names in calls."""
 
     ABSENT = "absent"
     """The key has no record, or its newest record is a tombstone."""
@@ -342,6 +347,8 @@ offset, or a time: the first record that was appended at or after it."""
 
 class CheckpointMove(NamedTuple):
     """A checkpoint that moves from ``start`` to ``end`` together with the records of an append.
+    Pass it as ``checkpoint`` to ``client.append_keyed``, so that each input has its outputs exactly
+    once.
 
     The append is refused if the checkpoint exists and is not at ``start``. The checkpoint is stored
     in the partition of the records. Its numbers may be offsets of another partition.
@@ -353,7 +360,7 @@ class CheckpointMove(NamedTuple):
 
 
 class Appended(NamedTuple):
-    """The result of an append with versions.
+    """The result of ``append_keyed``, on a client or an embedded log.
 
     Attributes:
         offset: the offset of the first record.
@@ -381,8 +388,8 @@ class Receipt(NamedTuple):
 
 
 class VersionedRecord(NamedTuple, Generic[V_co]):
-    """A :class:`Record`, and its version among the records of its key. A record without a key has
-    the version -1."""
+    """A ``Record`` with its version among the records of its key, as ``read_key``, ``newest`` and
+    ``read_versioned`` return it. A record without a key has the version -1."""
 
     offset: Offset
     value: V_co

@@ -85,7 +85,7 @@ _log = get_logger(__name__)
 @subclassable
 @dataclass(frozen=True, slots=True)
 class NodeBackup:
-    """The result of a backup of a node.
+    """The result of ``back_up_node``. Check ``left_out`` and ``skipped`` for what it is missing.
 
     Attributes:
         partitions: the number of partitions in the backup.
@@ -119,6 +119,9 @@ def back_up_node(
     keys: "lazy.KeyRing | PathArgument | None" = None,
 ) -> NodeBackup:
     """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
+
+    Choose it when you have only the files of a node. For a running cluster, prefer the command
+    ``quorumlog cluster backup``, which copies everything from one machine.
 
     A node has only the partitions that it replicates, and followers may be slightly behind. So back
     up all nodes of a cluster: :func:`restore_node` uses the newest copy of each partition.

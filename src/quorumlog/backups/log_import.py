@@ -62,7 +62,8 @@ _SCRATCH: Final = "copy"
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedTopic:
-    """A topic with one partition, which has the records ``[start_offset, end_offset)``."""
+    """One of the ``topics`` that ``import_logs`` returns. Its only partition has the records
+    ``[start_offset, end_offset)``."""
 
     name: str
     start_offset: Offset
@@ -73,7 +74,7 @@ class ImportedTopic:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ImportedLogs:
-    """The result of an import. ``tables`` has the names of the tables. ``left_out`` are the
+    """The result of ``import_logs``. ``tables`` has the names of the tables. ``left_out`` are the
     records that were in object storage when a log was copied from a node."""
 
     node_id: NodeId
@@ -92,7 +93,8 @@ def import_logs(
     allow_missing: bool = False,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records
-    of embedded logs, event stores and tables.
+    of embedded logs, event stores and tables. Use it once, when a program moves from ``open``,
+    ``open_event_store`` or ``open_tables`` to ``connect``.
 
     The files are copied, so offsets, times, versions, record ids and revisions stay the same, and
     fencing tokens continue to grow. The sources are not changed. Use the directory with

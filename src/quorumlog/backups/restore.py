@@ -73,7 +73,7 @@ _log = get_logger(__name__)
 @subclassable
 @dataclass(frozen=True, slots=True)
 class RestoredNode:
-    """The result of a restore.
+    """The result of ``restore_node``. Check ``left_out`` for records that it is missing.
 
     Attributes:
         missing: the partitions that are empty, because no backup contains them.
@@ -110,7 +110,8 @@ def restore_node(
     object_storage: str | None = None,
     keep_expired: bool = False,
 ) -> RestoredNode:
-    """Create the new directory ``data_dir`` for the first node of a new cluster.
+    """Create the new directory ``data_dir`` for the first node of a new cluster. It takes the
+    copies of ``back_up_node``. For a cluster backup, use the command ``quorumlog cluster restore``.
 
     ``backups`` must be of nodes of the same cluster. The result is the newest state in them that
     the cluster could have had. It has every record that was acknowledged before the first of them

@@ -68,7 +68,11 @@ DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
 @checks_arguments
 class AsyncClient(ClientParts, AsyncCoordinator):
-    """A client of one cluster. Use it in an ``async with`` statement.
+    """The client for asyncio, which creates topics, and returns producers, consumers, queues,
+    tables, locks and event stores.
+
+    Prefer ``quorumlog.connect_async`` to this constructor, which takes only the ``host:port`` of
+    nodes. Use the client in an ``async with`` statement.
 
     The client, its producers and its consumers belong to the process and event loop in which the
     client is first used. Elsewhere they raise ``WrongContext``.
@@ -264,7 +268,11 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
         partitioner: str = "crc32c",
     ) -> "lazy.Producer[V]":
-        """Return a producer for one topic.
+        """Return a producer for one topic. This is the usual way to write records.
+
+        Keep it for many records, and close it at the end. Only a write with a condition needs
+        another call: ``append_once`` for a new message id, ``append_keyed`` for the version of a
+        key, or ``append_at`` for the end of a partition.
 
         Args:
             batch_bytes: maximum size of a batch, up to 4 MiB. Larger batches increase throughput
@@ -316,6 +324,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> RecordMetadata:
         """Append ``records`` atomically, only if the partition ends at ``offset``.
 
+        Choose it when any other write to the partition must make this one fail. If only the records
+        of some keys matter, prefer ``append_keyed``. Without a condition, use a ``producer``.
+
         The first record then gets ``offset``. So a decision that rests on all records before it is
         still valid when it is appended.
 
@@ -346,6 +357,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
         ``key_index``.
+
+        Choose it for optimistic concurrency on single keys. For events, prefer ``event_store``,
+        which is built on it. A record that only has a key, and no condition, needs just a
+        ``producer``.
 
         The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
         id in its header ``quorumlog-id``. If the partition has the records with these ids already,
@@ -388,6 +403,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> "lazy.AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
+        Choose it when your program may send a message again, as after a restart or a repeated
+        webhook. Otherwise prefer a ``producer``, which is faster, and whose own retries never
+        duplicate a record.
+
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
         atomically. After any error, the call can be repeated.
 
@@ -407,7 +426,11 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     async def newest(
         self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
-        """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
+        """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``.
+
+        ``read_key`` also returns the earlier ones. If you only ever need the present values of
+        keys, prefer a ``table``.
+        """
         page = await self._keyed_calls.read(
             topic,
             as_bytes("key", key),
@@ -430,6 +453,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> AsyncGenerator[VersionedRecord, None]:
         """Return the records of ``key`` in the order of their versions. Needs the topic setting
         ``key_index``.
+
+        Choose it for the history of one key, and ``newest`` for only its last record. Without the
+        index, ``consumer(key=...)`` finds the records by a scan.
 
         Versions are missing where records were deleted.
 
@@ -486,6 +512,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> "lazy.AsyncTopicEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
+
+        This is the usual way to get an event store. Unlike ``open_event_store``, it works at every
+        address, and for several processes.
 
         Args:
             types: the classes of the events. None: events have plain data, such as dicts.
@@ -752,6 +781,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> "lazy.Queue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
+        Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
+        process each partition in order, prefer ``consumer(group=...)``.
+
         The consumer that has joined last decides ``max_attempts`` and ``ordered`` for the group.
 
         Args:
@@ -775,7 +807,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return Queue(self._groups, topic, checked_name("group", group), options)
 
     def group(self, name: str) -> "lazy.Group":
-        """Return a consumer group or a queue, to describe, reset or delete it."""
+        """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
+        use ``consumer(group=...)`` or ``queue``."""
         from quorumlog.client.groups.admin import Group
 
         return Group(self._groups, checks.text("group", name))
@@ -903,6 +936,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 
+        Choose it for a single read at a known offset. To keep reading, prefer ``consumer``, which
+        reads ahead and tracks its position.
+
         At the end of the log, wait up to ``max_wait_s`` (at most an hour) for new records, then
         return an empty list. Offsets that compaction has removed are skipped, also at the end of
         the log.
@@ -921,7 +957,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     async def offset(
         self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
     ) -> int:
-        """Return the present offset of ``start`` in a partition."""
+        """Return the present offset of ``start`` in a partition. For the first offset and the end
+        of all partitions, use ``offsets``."""
         return await self._fetch_calls.offset(topic, partition, start, topic_id)
 
     async def offsets(self, topic: str) -> dict[int, OffsetRange]:
@@ -969,6 +1006,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> dict[int, int]:
         """Store the offsets to continue from, by partition, under ``name``. Returns the stored
         offsets.
+
+        Choose it to set a checkpoint without reading. A consumer with ``checkpoint=`` stores its
+        own position with ``commit`` or ``work``.
 
         The checkpoint is replicated and durable when this returns. It moves back only with
         ``rewind``. Each partition is committed separately, so some may be stored when an error is

@@ -116,7 +116,8 @@ class Reading(Protocol):
 
 
 class ClientMetrics:
-    """The metrics of the clients that get this object as ``metrics``.
+    """Counts the requests, errors and records of clients. Pass it as ``metrics`` to ``connect`` to
+    monitor your program with Prometheus.
 
     It is a collector for ``prometheus_client``: pass it to ``register`` of a registry. Clients in
     any threads and event loops can share it. Neither they nor a scrape take a lock.

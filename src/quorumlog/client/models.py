@@ -32,7 +32,8 @@ from quorumlog.types import (
 @subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class RecordMetadata:
-    """The position of an acknowledged record.
+    """The position of an acknowledged record. ``producer.send`` and ``client.append_at`` return it,
+    and the future of ``submit`` and the callback of ``produce`` get it.
 
     ``offset`` is None if the record is in the log, but the leader no longer knows its offset. This
     can happen when a retry arrives after many later batches.
@@ -59,7 +60,8 @@ _set_topic, _set_partition, _set_offset, _set_timestamp_ms = (
 @subclassable
 @dataclass(frozen=True, slots=True)
 class RunMetadata:
-    """The offsets of an acknowledged chunk: ``[base_offset, base_offset + record_count)``.
+    """The offsets of an acknowledged chunk: ``[base_offset, base_offset + record_count)``. It is
+    the result of the future ``acknowledged`` of each chunk that ``producer.submit_many`` returns.
 
     ``base_offset`` can be None, as in :class:`RecordMetadata`.
     """
@@ -86,7 +88,8 @@ class SendSummary:
 
 
 class ConsumedRecord(NamedTuple, Generic[V]):
-    """A record with its topic and partition. The first five fields are those of ``Record``."""
+    """A record with its topic and partition, as consumers return it and pass it to handlers. The
+    first five fields are those of ``Record``."""
 
     offset: Offset
     value: V
@@ -120,7 +123,8 @@ def in_partition(record: Record | VersionedRecord, topic: str, partition: int) -
 @subclassable
 @dataclass(frozen=True, slots=True)
 class OffsetRange:
-    """The offsets of a partition: ``[start, end)``."""
+    """The offsets of a partition: ``[start, end)``. ``client.offsets`` returns one for each
+    partition."""
 
     start: int
     end: int
@@ -130,6 +134,7 @@ class OffsetRange:
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
     """The state of the replica on ``node`` (an id), as the partition's leader knows it.
+    ``client.describe_topic`` returns these in the ``replica_states`` of each partition.
 
     ``state`` is one of
 
@@ -153,7 +158,8 @@ class ReplicaInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class OpenTransactionInfo:
-    """The oldest open transaction of Kafka in a partition. Readers stop at its first record.
+    """The oldest open Kafka transaction in a partition: ``PartitionInfo.open_transaction``, from
+    ``client.describe_topic``. Readers stop at its first record.
 
     ``began_ms`` is when that record was appended, in ms since 1970. ``waiting_records`` are the
     records from there on, also those of other producers. ``transactional_id`` is empty if the
@@ -168,8 +174,8 @@ class OpenTransactionInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class PartitionInfo:
-    """A partition as the responding node knows it. If that is the leader, the offsets are
-    ``exact``.
+    """One of the ``partitions`` of ``client.describe_topic``, as the responding node knows it. If
+    that is the leader, the offsets are ``exact``.
 
     ``leader``, ``replicas`` and ``wanted`` are node ids. ``leader`` is None if no leader is known.
     ``wanted`` are the nodes that the replicas move to, and empty if there is no reassignment.
@@ -193,8 +199,11 @@ class PartitionInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class RatesInfo:
-    """What clients wrote (``records_in``, ``bytes_in``) and read (``records_out``, ``bytes_out``)
-    per second. Each has a number for up to 60 intervals of ``interval_s``. The last is the newest.
+    """The traffic of a topic or a node: ``TopicInfo.rates`` and ``NodeInfo.rates``.
+
+    It has what clients wrote (``records_in``, ``bytes_in``) and read (``records_out``,
+    ``bytes_out``) per second. Each has a number for up to 60 intervals of ``interval_s``. The last
+    is the newest.
     """
 
     interval_s: int
@@ -207,7 +216,8 @@ class RatesInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class TopicInfo:
-    """A topic. All settings are in ``config``. Those of release 0.1 are attributes as well.
+    """A topic, as ``create_topic``, ``describe_topic`` and ``list_topics`` of a client return it.
+    All settings are in ``config``. Those of release 0.1 are attributes as well.
 
     ``id`` distinguishes the topic from deleted topics of the same name. It is empty if a node of
     release 0.1 responded. ``size_bytes`` is that of one replica of all partitions, and

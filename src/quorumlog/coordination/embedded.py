@@ -56,6 +56,9 @@ _THREADS: Final = 4
 def open_tables(path: PathArgument | None, *, fsync: str = FSYNC_ALWAYS) -> "Tables":
     """Open the tables in directory ``path``. Create it if it does not exist.
 
+    Choose it only if no other process needs them. Otherwise use ``table``, ``lock`` and
+    ``election`` of a client from ``connect``.
+
     The result has the tables, locks and elections of a ``Client``, for the threads of this process.
 
     Args:
@@ -66,7 +69,12 @@ def open_tables(path: PathArgument | None, *, fsync: str = FSYNC_ALWAYS) -> "Tab
 
 
 def open_tables_async(path: PathArgument | None, *, fsync: str = FSYNC_ALWAYS) -> "AsyncTables":
-    """As :func:`open_tables`, for asyncio. Use the result with ``await`` or ``async with``."""
+    """Open the tables in directory ``path`` as ``open_tables`` does, for asyncio. Use the result
+    with ``await`` or ``async with``.
+
+    Choose it only if no other process needs them. Otherwise use ``table``, ``lock`` and
+    ``election`` of a client from ``connect_async``.
+    """
     return AsyncTables(path, fsync)
 
 

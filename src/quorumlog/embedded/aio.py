@@ -126,7 +126,8 @@ class _Append:
 
 
 class AsyncLog(KeepsFormerNames, Generic[V]):
-    """A log for the tasks of one event loop. No method blocks the event loop on the disk.
+    """A log in this process, for the tasks of one event loop. ``quorumlog.open_async`` returns it.
+    No method blocks the event loop on the disk.
 
     The guarantees are those of :class:`quorumlog.EmbeddedLog`. A cancelled append may still append
     its record.
@@ -218,6 +219,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     ) -> Offset:
         """Append one record, and return its offset when the record is durable (see ``fsync``).
 
+        For several records, prefer ``append_batch``, which flushes once for all. For a condition on
+        a key, use ``append_keyed``.
+
         ``timestamp`` is the time of the event: a datetime with a time zone, or milliseconds since
         1970. Readers get it as ``event_time``.
 
@@ -237,7 +241,10 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self, records: Iterable[RecordLike | ValueItem[V]], expected_end: int | None = None
     ) -> Offset:
         """Append ``records`` as one atomic batch, and return the offset of the first. Otherwise as
-        ``append``."""
+        ``append``.
+
+        Prefer it to a loop over ``append``, which by default flushes for each record.
+        """
         self._check_open()
         body, count = self._log._drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end)).base_offset
@@ -312,6 +319,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     ) -> AsyncLogRead[V]:
         """Read records with ``async for``. Arguments and errors are those of
         :meth:`quorumlog.EmbeddedLog.read`; an invalid range raises at once.
+
+        This is the usual way to read. For one key of a log with ``key_index``, prefer ``read_key``
+        or ``newest``, which need no scan.
 
         Any number of tasks may follow the log. Each holds about 1 MiB of batches.
         """

@@ -36,7 +36,11 @@ def open_async(
     codec: "lazy.Codec[V] | None" = None,
     **settings: Unpack[Settings],
 ) -> "Opening[V]":
-    """Open the log in directory ``path``. Settings and errors are those of :func:`quorumlog.open`.
+    """Open the log in directory ``path``, for asyncio. Settings and errors are those of
+    :func:`quorumlog.open`.
+
+    Choose it for one bare log that only this process writes. For topics, consumer groups or several
+    processes, prefer ``connect_async("file:DIRECTORY")``.
 
     With ``async with quorumlog.open_async(path) as log`` the log is closed at the end of the block.
     With ``log = await quorumlog.open_async(path)`` the program has to close it.

@@ -37,6 +37,9 @@ def backup(
     """Copy the log in directory ``source`` to ``target``. Any process may use the log in the
     meantime.
 
+    Choose it for an embedded log or event store. For a ``file:`` directory use ``client.backup``,
+    and for a cluster the command ``quorumlog cluster backup``.
+
     The copy is a log that :func:`quorumlog.open` opens. It contains every record that was
     acknowledged before the call. Each batch in it has been read back and checked, and the copy is
     on stable storage when the call returns. ``target`` appears in one step, when it is complete.
@@ -82,7 +85,8 @@ def restore(
     keys: "lazy.KeyRing | PathArgument | Sequence[lazy.KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
 ) -> CopiedLog:
-    """Copy the log in directory ``backup`` to the new directory ``target``, and check it.
+    """Copy the log in directory ``backup`` to the new directory ``target``, and check it. It takes
+    the copies of ``quorumlog.backup``. For those of ``back_up_node``, use ``restore_node``.
 
     A backup can also be opened directly. Restoring leaves the backup unchanged. The log of a
     table of :func:`quorumlog.open_tables` continues above the revisions and tokens that were given

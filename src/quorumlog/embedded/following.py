@@ -38,6 +38,9 @@ def follow(
 ) -> "LogFollower[V]":
     """Read the log in directory ``path``, whether a process is writing it or not.
 
+    Choose it to read the files of a log that another process has open. The process that has opened
+    the log uses ``log.read(follow=True)``, and a client uses ``client.consumer``.
+
     Args:
         path: a log that was opened at least once.
         poll_s: how often a read with ``follow`` checks for new records, in seconds (0.001 to 3600).
@@ -72,8 +75,8 @@ def _reloading_ring(keys: "lazy.KeyRing | PathArgument | None") -> "lazy.KeyRing
 
 
 class LogFollower(Generic[V]):
-    """A log that another process writes, for any number of threads. A follower locks and writes
-    nothing.
+    """A log that another process writes, for any number of threads. ``quorumlog.follow`` returns
+    it. A follower locks and writes nothing.
 
     It returns only records that the writer has made durable with fdatasync, so a record that was
     returned never disappears in a crash. With ``fsync=always`` a record is visible as soon as its

@@ -85,7 +85,8 @@ T = TypeVar("T")
 
 
 class EmbeddedLog(KeepsFormerNames, Generic[V]):
-    """A log for any number of threads. All methods block.
+    """A log in this process, for any number of threads. ``quorumlog.open`` returns it. All methods
+    block.
 
     Concurrent appends share one fdatasync. A record becomes visible to readers when it is as
     durable as ``fsync`` promises. After a failed fdatasync, all calls raise LogFenced: close the
@@ -287,6 +288,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     ) -> Offset:
         """Append one record, and return its offset when the record is durable (see ``fsync``).
 
+        For several records, prefer ``append_batch``, which flushes once for all. For a condition on
+        a key, use ``append_keyed``.
+
         ``timestamp`` is the time of the event: a datetime with a time zone, or milliseconds since
         1970. Readers get it as ``event_time``.
 
@@ -313,6 +317,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """Append ``records`` as one atomic batch, and return the offset of the first. Errors as
         ``append``.
 
+        Prefer it to a loop over ``append``, which by default flushes for each record.
+
         After a crash, the log contains all of them or none.
 
         Raises:
@@ -329,6 +335,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         expected_end: int | None = None,
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs ``key_index``.
+
+        Choose it for a condition on the versions of keys, or for record ids that make a retry safe.
+        Records that only have keys need just ``append`` or ``append_batch``.
 
         The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
         id in its header ``quorumlog-id``. If the log has the records with these ids already,
@@ -385,7 +394,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def read_key(
         self, key: bytes | str, start_version: int | None = None, *, reverse: bool = False
     ) -> Iterator[VersionedRecord[V]]:
-        """The records of ``key`` in the order of their versions. Needs ``key_index``.
+        """The records of ``key`` in the order of their versions. Needs ``key_index``. Choose it for
+        the history of one key, and ``newest`` for only its last record.
 
         Records before the newest tombstone of the key are not returned. Versions are missing where
         compaction removed records.
@@ -428,7 +438,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def read_versioned(
         self, start: Start | None = None, *, end: int | None = None, follow: bool = False
     ) -> Iterator[VersionedRecord[V]]:
-        """As ``read``, with the version of each record. Needs ``key_index``.
+        """As ``read``, with the version of each record. Needs ``key_index``. Prefer ``read``,
+        unless you need the versions, as for the conditions of ``append_keyed``.
 
         The version is -1 if the record has no key, or was appended before the log had an index.
         """
@@ -488,6 +499,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     ) -> LogRead[V]:
         """Read the records ``[start, end)`` in order, at least up to the end of the log at the time
         of the call.
+
+        This is the usual way to read. For one key of a log with ``key_index``, prefer ``read_key``
+        or ``newest``, which need no scan.
 
         Offsets are missing where compaction removed records. If a segment is deleted or compacted
         during the read, the reader can finish that segment.

@@ -65,6 +65,9 @@ def open(
 ) -> EmbeddedLog[V]:
     """Open the log in directory ``path`` for reading and writing. Create it if it does not exist.
 
+    Choose it for one bare log that only this process writes, such as a write-ahead log. For topics,
+    consumer groups or several processes, prefer ``connect("file:DIRECTORY")``.
+
     Args:
         path: a directory that contains only this log. None: the log is in memory, for tests.
         fsync: ``always``: ``append`` returns after fdatasync. ``interval``: ``append`` returns

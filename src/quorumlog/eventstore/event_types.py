@@ -99,7 +99,8 @@ class _EventType:
 
 
 class EventTypes(KeepsFormerNames):
-    """The classes of the events of a store, by the names of their types.
+    """The classes of the events of a store, by the names of their types. Pass it as ``types`` to
+    ``client.event_store`` or ``open_event_store`` to append and read instances of your classes.
 
     A store without registered classes takes and returns plain data, such as dicts. As soon as one
     class is registered, all types have to be. So a misspelt name is an error.

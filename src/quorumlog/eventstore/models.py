@@ -39,7 +39,8 @@ METADATA_PREFIX: Final = "meta-"
 @subclassable
 @dataclass(frozen=True, slots=True)
 class NewEvent:
-    """An event to append, with more than its data.
+    """An event for ``store.append``. Use it for plain data with a ``type``, or to set a field such
+    as the id. An instance of a registered class can be appended without it.
 
     Attributes:
         data: an instance of a registered class. With ``type``, also data that the codec can encode
@@ -73,7 +74,8 @@ _NOT_DECODED: Final = object()
 
 
 class Event(Generic[D_co]):
-    """An event that was read. Immutable.
+    """An immutable event, as the reads and subscriptions of a store return it. To append one, use
+    ``NewEvent`` or an instance of a registered class.
 
     The data is decoded when it is used for the first time. So a program can read events whose types
     it does not know, as long as it does not use their data.
@@ -201,7 +203,8 @@ def _event_with(record: VersionedRecord, data: Any) -> Event:
 
 
 class CaughtUp(NamedTuple):
-    """A subscription has returned all events before ``position``, which was the end of the store.
+    """What a subscription returns once among its events: it has returned all before ``position``,
+    which was the end of the store. Tell it from an ``Event`` with ``isinstance``.
 
     It follows the last event of the history. The events after it are returned as they are appended.
     """
@@ -210,7 +213,7 @@ class CaughtUp(NamedTuple):
 
 
 class AppendedEvents(NamedTuple):
-    """The result of an append.
+    """The result of ``append`` and ``append_batch`` of an event store.
 
     Attributes:
         position: the position of the first event.
@@ -236,7 +239,7 @@ class AppendedEvents(NamedTuple):
 @subclassable
 @dataclass(frozen=True, slots=True)
 class LoadedStream(Generic[D_co]):
-    """The events of a stream, oldest first.
+    """The result of ``store.load``: the events of a stream, oldest first.
 
     Attributes:
         version: what the next append has to expect if it depends on these events: the version of

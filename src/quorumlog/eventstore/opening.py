@@ -35,6 +35,10 @@ def open_event_store(
 ) -> EventStore:
     """Open the event store in directory ``path``. Create it if it does not exist.
 
+    Choose it for a store that only this process uses, without a client. Most programs should prefer
+    ``event_store`` of a client from ``connect``, which also has queues and consumer groups, and
+    moves to a cluster with a change of the address.
+
     Args:
         path: a directory that contains only this store. None: keep the events in memory, for tests.
         types: the classes of the events. None: events have plain data, such as dicts.
@@ -63,7 +67,11 @@ def open_event_store_async(
     subject_keys: SubjectKeys | PathArgument | None = None,
     **settings: Unpack[Settings],
 ) -> "OpeningStore":
-    """As :func:`quorumlog.open_event_store`, for asyncio.
+    """Open the event store in directory ``path``, for asyncio. The arguments are those of
+    ``open_event_store``.
+
+    Choose it for a store that only this process uses. Most programs should prefer ``event_store``
+    of a client from ``connect_async``, which also works with several processes and on a cluster.
 
     With ``async with quorumlog.open_event_store_async(path) as store`` the store is closed at the
     end of the block. With ``store = await quorumlog.open_event_store_async(path)`` the program has

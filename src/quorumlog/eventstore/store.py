@@ -81,7 +81,8 @@ S = TypeVar("S")
 
 
 class EventStore:
-    """Events in streams. Any number of threads may use it. All methods block.
+    """Events in streams. Get one from ``client.event_store``, or without a client from
+    ``quorumlog.open_event_store``. Any number of threads may use it. All methods block.
 
     The name of a stream is any text of 1 to 1,024 bytes in UTF-8. A stream exists when it has
     events.
@@ -97,6 +98,9 @@ class EventStore:
         before: datetime | int | None = None,
     ) -> Iterator[Event]:
         """The events of a stream in the order of their versions. Empty if it does not exist.
+
+        Choose it to go through the history of one stream, or a part of it. Before an ``append``,
+        prefer ``load``, which also returns the version to expect.
 
         Args:
             start: the first version to return, or a time: events appended from then on. None: from
@@ -138,6 +142,9 @@ class EventStore:
         before: datetime | int | None = None,
     ) -> Iterator[Event]:
         """The events of all streams in the order of their positions, up to the present end.
+
+        Choose it for a search or an export. For one stream use ``read``, and to wait for new events
+        use ``subscribe``.
 
         Deleted and truncated events are returned until compaction removes them.
 
@@ -189,6 +196,10 @@ class EventStore:
     ) -> "lazy.Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
+        Choose it to follow the store from a position that your program keeps. For a read model in
+        SQL, prefer ``quorumlog.projections``. The store of a client also has ``group_consumer`` and
+        ``queue``, which keep the position for you.
+
         There is no gap and no duplicate. To continue in another process, store the ``position`` of
         the subscription, and pass it as ``start``.
 
@@ -213,7 +224,8 @@ class EventStore:
         prefix: str = "",
         correlation_id: str | None = None,
     ) -> Event:
-        """The first event that :meth:`subscribe` would return. Waits for it if necessary.
+        """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
+        for a single event, such as the reply to a command.
 
         Raises:
             TimedOut: there was none within ``timeout_s``.
@@ -270,6 +282,10 @@ class EventStore:
     ) -> AppendedEvents:
         """Append ``events`` to a stream: all of them or none. Returns when they are durable.
 
+        This is the usual way to write. If the events depend on the state of the stream, ``execute``
+        of ``aggregates`` loads, decides and retries for you. For several streams, use
+        ``append_batch``.
+
         If the store has all of these events already, by their ids, the result is that of the first
         call, whatever is expected.
 
@@ -305,7 +321,8 @@ class EventStore:
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> AppendedEvents:
-        """Append events to several streams: all of them or none.
+        """Append events to several streams: all of them or none. For one stream, prefer ``append``,
+        which also takes several events.
 
         Args:
             events: pairs of a stream and an event. They are stored in this order.
@@ -337,7 +354,11 @@ class EventStore:
         return min([position, *self._append_times.positions_after(time)])
 
     def load(self, stream: str) -> LoadedStream:
-        """All events of a stream, and the version that an append which depends on them expects."""
+        """All events of a stream, and the version that an append which depends on them expects.
+
+        Choose it to decide on the next ``append``. For a part of a stream, or one too long for
+        memory, use ``read``. For a state with snapshots, use ``aggregates``.
+        """
         encoded = self._log._all_records(stream_key(stream))
         records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
         events: Sequence[Event] | None = chosen.plain_events(records)
@@ -356,6 +377,9 @@ class EventStore:
         max_attempts: int = 50,
     ) -> "lazy.Aggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
+
+        Prefer it to ``load`` and ``append`` when new events depend on the state of their stream: it
+        folds the events, and decides again after a conflict.
 
         Args:
             cls: ``cls()`` is the state before the first event.

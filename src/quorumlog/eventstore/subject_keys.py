@@ -63,7 +63,9 @@ at_fork(after_in_child=_renew_lock)
 
 
 class SubjectKey(NamedTuple):
-    """An encryption key. A subject that was forgotten can get a new one later, with another id.
+    """The encryption key of a subject. You need this class only to implement ``SubjectKeys``, whose
+    ``create`` and ``find`` return it. A subject that was forgotten can get a new one later, with
+    another id.
 
     Attributes:
         id: ``KEY_ID_BYTES`` bytes that tell this key from all others. They are stored with each
@@ -80,7 +82,9 @@ class SubjectKey(NamedTuple):
 
 
 class SubjectKeys(Protocol):
-    """A store with one key for each subject. Any thread may call it. All methods block.
+    """A store with one key for each subject. Implement it to keep the keys in your own database, as
+    when several machines need them. Otherwise use ``SqliteSubjectKeys``. Any thread may call it.
+    All methods block.
 
     Backups of an event store must not contain the keys. Otherwise a subject that was forgotten can
     be read in them.
@@ -106,7 +110,8 @@ class SubjectKeys(Protocol):
 
 
 class SqliteSubjectKeys:
-    """A store for the keys of subjects in a SQLite file. Several processes can use it.
+    """A store for the keys of subjects in a SQLite file. Several processes can use it. Pass it as
+    ``subject_keys`` to an event store, so that ``forget`` can erase personal data.
 
     Deleted keys are overwritten in the file. Copies of its blocks are not: those in the deleted
     journal of SQLite, and those that an SSD or a file system with snapshots keeps. So keep the file

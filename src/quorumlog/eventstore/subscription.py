@@ -24,7 +24,10 @@ from quorumlog.types import VersionedRecord
 
 
 class Subscription:
-    """Iterate over it. One thread at a time may do so, and any thread may call ``stop``.
+    """The past and future events of a store. ``store.subscribe`` returns it.
+
+    Iterate over it, or pass a handler to ``work``, whose position never passes an unfinished event.
+    One thread at a time may read, and any thread may call ``stop``.
 
     The iteration ends after ``stop``, or when the store is closed.
     """
@@ -165,7 +168,10 @@ class Subscription:
 
 
 class AsyncSubscription:
-    """Iterate over it with ``async for``, one task at a time.
+    """The past and future events of a store. ``AsyncEventStore.subscribe`` returns it.
+
+    Iterate over it with ``async for``, or pass a handler to ``work``, whose position never passes
+    an unfinished event. One task at a time may read.
 
     It begins with ``async with`` or with the first item. The iteration ends after ``stop``, or when
     the store is closed. A task that is cancelled while it waits for an item loses none: the

@@ -24,8 +24,9 @@ class Rejection(Exception):
 
 
 class RetryLater(Exception):
-    """The exception with which a handler or a codec says that its record is not at fault, as when
-    a database is down. The record is tried again without a limit, and that costs no attempt.
+    """The exception with which a handler or a codec says that its record is not at fault, as when a
+    database is down. The record is tried again without a limit, and that costs no attempt. For a
+    record that can never succeed, raise ``Reject`` instead.
 
     Args:
         reason: for the log.

@@ -36,7 +36,10 @@ def connect(
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "lazy.ClientMetrics | None" = None,
 ) -> "lazy.Client":
-    """Return a client of the data at ``address``. Use it in a ``with`` statement.
+    """Return a client of the data at ``address``: in memory, in a directory or in a cluster.
+
+    Most programs begin here, or with ``connect_async`` for asyncio. Use the client in a ``with``
+    statement, and keep it for the life of the process.
 
     Nothing is opened before its first call, so it can be created before a fork.
 
@@ -75,7 +78,12 @@ def connect_async(
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "lazy.ClientMetrics | None" = None,
 ) -> "lazy.AsyncClient":
-    """Like :func:`connect`, for asyncio. Use the client in ``async with``, or await it."""
+    """Return a client for asyncio: of data in memory, in a directory or in a cluster.
+
+    Most asyncio programs begin here. Use the client in ``async with``, or await it. ``address`` is
+    ``memory:``, ``file:DIRECTORY`` or ``quorumlog://HOST:PORT``, and ``connect`` describes all
+    arguments.
+    """
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     from quorumlog.client.client import AsyncClient
 

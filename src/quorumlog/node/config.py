@@ -48,7 +48,7 @@ _PATHS = ("data_dir", "gossip_keys", "keys", "tls_ca", "tls_cert", "tls_key", "a
 @subclassable
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The settings of a node.
+    """The settings of a node, for ``Node(config)``. A client needs none of them.
 
     The flag for ``data_dir`` is ``--data-dir``, and the environment variable
     ``QUORUMLOG_DATA_DIR``; the others are named in the same way.

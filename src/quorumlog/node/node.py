@@ -166,6 +166,9 @@ class _Sockets(NamedTuple):
 class Node(KeepsFormerNames):
     """A node of a cluster that runs in this process and event loop.
 
+    Choose it to run ``quorumlog serve`` inside your program. If no other machine has to connect,
+    ``connect("file:DIRECTORY")`` is simpler.
+
     ``async with`` starts the node and closes it at the end. If it forms a cluster by itself, it is
     then ready for clients. Otherwise :meth:`wait_ready` waits for the cluster.
 

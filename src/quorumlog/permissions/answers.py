@@ -11,7 +11,7 @@ from quorumlog.types import subclassable
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A caller, as a node sees it.
+    """The result of ``client.whoami``: the caller, as a node sees it.
 
     Attributes:
         method: how it has authenticated: token, certificate, node or none.
@@ -31,8 +31,8 @@ class Identity:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """Whether a principal may do an operation on a resource. ``reason`` names the rule. It is
-    true if it is ``allowed``."""
+    """The result of ``client.can_i`` and ``client.permissions.decide``: whether a principal may do
+    an operation on a resource. ``reason`` names the rule. It is true if it is ``allowed``."""
 
     principal: str
     operation: str
@@ -47,7 +47,8 @@ class Decision:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class PermissionsInfo:
-    """The permissions of a cluster. ``rules`` and ``tokens`` are sorted."""
+    """The result of ``client.permissions.describe``: the permissions of a cluster. ``rules`` and
+    ``tokens`` are sorted."""
 
     enabled: bool
     rules: tuple[Rule, ...]

@@ -79,7 +79,8 @@ _LONGEST_ESCAPE: Final = len("*{2028}")
 @subclassable
 @dataclass(frozen=True, slots=True, order=True)
 class Rule:
-    """Allows or denies a principal an operation on a resource. A rule that denies always wins.
+    """Allows or denies a principal an operation on a resource. A rule that denies always wins. Pass
+    rules to ``add`` and ``remove`` of ``client.permissions``.
 
     Attributes:
         principal: a name, ``anonymous``, or ``*`` for all. ``*`` includes ``anonymous`` only in a

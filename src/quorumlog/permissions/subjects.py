@@ -31,7 +31,8 @@ _SHORT_NAMES: Final = {
 @subclassable
 @dataclass(frozen=True, slots=True)
 class SubjectRule:
-    """Gives a principal to the certificates whose subject matches a pattern.
+    """Gives a principal to the certificates whose subject matches a pattern. Pass these rules to
+    ``client.permissions.set_subject_rules``. What a principal may do is a ``Rule``.
 
     Attributes:
         pattern: all attributes of a subject in their order, such as ``CN=*,O=Example``. The value

@@ -36,8 +36,9 @@ _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token without its secret. ``expires_ms`` is None if it never expires. Both times are in
-    milliseconds since 1970."""
+    """A token without its secret, in ``client.permissions.describe().tokens``. To log in, pass the
+    secret from ``create_token`` to ``connect``, and not this object. ``expires_ms`` is None if it
+    never expires. Both times are in milliseconds since 1970."""
 
     name: str
     principal: str

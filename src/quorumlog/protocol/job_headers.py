@@ -36,12 +36,20 @@ def delay_ms(name: str, delay_s: float) -> int:
 
 
 def deliver_after(delay_s: float) -> dict[str, bytes]:
-    """Return the headers of a record that queues deliver ``delay_s`` after it was appended."""
+    """Return the headers of a record that queues deliver ``delay_s`` after it was appended.
+
+    Pass them as ``headers`` to ``producer.send``. For a fixed time, use ``deliver_at``. Consumers
+    other than queues get the record at once.
+    """
     return {DELAY_MS: b"%d" % delay_ms("delay_s", delay_s)}
 
 
 def deliver_at(time: datetime) -> dict[str, bytes]:
-    """Return the headers of a record that queues deliver at ``time``, which needs a time zone."""
+    """Return the headers of a record that queues deliver at ``time``, which needs a time zone.
+
+    Pass them as ``headers`` to ``producer.send``. For a delay, use ``deliver_after``. Consumers
+    other than queues get the record at once.
+    """
     time = argument(time)
     if not isinstance(time, datetime) or time.tzinfo is None or time.utcoffset() is None:
         raise InvalidArgument(f"time must be a datetime with a time zone, not {time!r:.80}")

@@ -7,7 +7,8 @@ from quorumlog.scalars import argument, as_bytes
 
 
 def partition_of_key(key: bytes | str, partition_count: int) -> int:
-    """Return the partition for ``key``: its CRC-32C, modulo the number of partitions.
+    """Return the partition for ``key``: its CRC-32C, modulo the number of partitions. Producers do
+    this by default, so you need it only to find where a key is.
 
     This rule does not change, so clients in other languages can implement it, and programs can use
     it to distribute work in the same way as records. A str is encoded as UTF-8.

@@ -8,7 +8,8 @@ from quorumlog.types import subclassable
 @subclassable
 @dataclass(frozen=True, slots=True)
 class RestoreInfo:
-    """The restore that has created a cluster. Times are in ms since the Unix epoch.
+    """The restore that has created a cluster: ``client.cluster_status().restored``. Times are in ms
+    since the Unix epoch.
 
     Attributes:
         cluster_id: the cluster that was backed up.

@@ -14,7 +14,8 @@ _MAX_COUNT: Final = 2**63 - 1
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Which records are kept. Older segments are deleted. None: no limit.
+    """Which records are kept. Older segments are deleted. None: no limit. Pass it as ``retention``
+    to ``quorumlog.open``. A topic takes a ``TopicConfig`` instead.
 
     With several limits, a segment is deleted as soon as one of them allows it.
 

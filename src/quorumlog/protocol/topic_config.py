@@ -55,7 +55,8 @@ means."""
 @subclassable
 @dataclass(frozen=True, slots=True)
 class TopicConfig(KeepsFormerNames):
-    """The configuration of a topic. It applies to each of its partitions.
+    """The settings of a topic, such as its retention. Pass it as ``config`` to
+    ``client.create_topic`` or ``client.alter_topic``. It applies to each of its partitions.
 
     A segment is deleted as soon as it exceeds one of the three retention limits, with every
     value of ``cleanup``.

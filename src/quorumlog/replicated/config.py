@@ -21,7 +21,8 @@ _MIB = 1024 * 1024
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ReplicatedConfig(KeepsFormerNames):
-    """The settings of a replicated state machine. Use the same on all nodes of a group."""
+    """The settings of a replicated state machine, for ``Replicated(config=...)``. Use the same on
+    all nodes of a group."""
 
     _former_names = ("log", "replication")
 

@@ -16,7 +16,8 @@ _TERM = 1
 
 @checks_arguments
 class InMemoryGroup:
-    """Implements :class:`~quorumlog.replicated.machine.Group` without disk, network or clock.
+    """A stand-in for ``Replicated`` in the tests of a state machine, without disk, network or
+    clock.
 
     Commands are encoded, checked and deduplicated as in a real group. They get the timestamp
     ``now_ms``, which a test can change.

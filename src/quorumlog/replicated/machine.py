@@ -17,7 +17,7 @@ MAX_RESULT_BYTES: Final = 1024 * 1024
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A command. All replicas get it with the same values.
+    """What ``Machine.apply`` gets for each ``propose``. All replicas get it with the same values.
 
     ``index`` is its position in the log of the group, which increases with gaps. ``timestamp_ms``
     is the time at which the leader received it, in milliseconds since the Unix epoch. It never
@@ -30,7 +30,8 @@ class Command:
 
 
 class Machine(Protocol):
-    """A deterministic state machine.
+    """A deterministic state machine. Write a class with these methods, and pass an instance to
+    ``Replicated``.
 
     Its methods are called in the event loop of the program. A slow call delays heartbeats, and may
     cause an election: the default election timeout is 0.3 s.
@@ -73,7 +74,8 @@ DEFAULT_TIMEOUT_S: Final = 10.0
 
 
 class Group(Protocol):
-    """The calls of a replicated state machine.
+    """The calls of a replicated state machine, for type annotations. This is not a consumer group:
+    ``client.group`` returns a ``SyncGroup`` or an ``AsyncGroup``.
 
     :class:`~quorumlog.replicated.replicated.Replicated` implements them, and for tests
     :class:`~quorumlog.replicated.in_memory.InMemoryGroup`.

@@ -65,7 +65,10 @@ _STOP_GRACE_S = 0.5
 
 @checks_arguments
 class Replicated:
-    """Replicates a state machine over nodes with fixed addresses::
+    """Replicates a state machine of your own with Raft, over nodes with fixed addresses.
+
+    Choose it when every process must apply the same commands to its own state. For shared keys,
+    locks or a leader, ``table``, ``lock`` and ``election`` of a client are simpler. For example::
 
         peers = {"a": "10.0.0.1:7501", "b": "10.0.0.2:7501", "c": "10.0.0.3:7501"}
         async with Replicated(Doors(), node="a", peers=peers, data_dir="data") as group:

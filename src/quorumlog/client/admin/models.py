@@ -22,6 +22,7 @@ from quorumlog.types import subclassable
 @dataclass(frozen=True, slots=True)
 class ReplacementInfo:
     """The replacement of a node that does not respond to the leader of the metadata.
+    ``client.cluster_status`` returns it as the ``replacement`` of that node.
 
     ``stage`` is counting (the replacement starts in ``remaining_s``), moving, refused (see
     ``reason``) or replaced. That leader has not heard from the node for ``silent_s``. The node
@@ -38,7 +39,7 @@ class ReplacementInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node of the cluster.
+    """A node of the cluster, in ``client.cluster_status().nodes``.
 
     - ``address``: its gRPC endpoint.
     - ``state``: its state according to gossip. ``rack`` is also from gossip, and may be empty.
@@ -104,6 +105,7 @@ class NodeInfo:
 @dataclass(frozen=True, slots=True)
 class GossipMemberInfo:
     """A gossip member that is not a node of this cluster, or an earlier name of one.
+    ``client.cluster_status`` returns these as ``others``.
 
     ``gossip`` is its gossip endpoint. The other fields are as the member reports them, and can be
     empty: a Serf agent has no ``id``, and a node that is not in a cluster yet has no
@@ -125,7 +127,7 @@ class GossipMemberInfo:
 class ClusterSettings:
     """The settings of the cluster, which ``AsyncClient.alter_cluster`` changes and describes:
     ``replace_failed_after_s``, ``metadata_voters``, ``balance``, ``keep_deleted_s`` and
-    ``expire_groups_after_s``."""
+    ``expire_groups_after_s``. ``client.cluster_status`` returns them as ``settings``."""
 
     replace_failed_after_s: int = 0
     metadata_voters: int = 0
@@ -137,9 +139,9 @@ class ClusterSettings:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class MoveInfo:
-    """A partition that should move from the nodes ``replicas`` to ``wanted`` (ids, the preferred
-    leader first). ``reason`` is rack, disk, count, bytes or leader. ``copied_bytes`` is the size of
-    its new replicas."""
+    """One of the ``moves`` of ``client.plan_balance``: a partition that should move from the nodes
+    ``replicas`` to ``wanted`` (ids, the preferred leader first). ``reason`` is rack, disk, count,
+    bytes or leader. ``copied_bytes`` is the size of its new replicas."""
 
     topic: str
     partition: int
@@ -152,7 +154,7 @@ class MoveInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class BalanceInfo:
-    """The result of ``AsyncClient.plan_balance``.
+    """The result of ``client.plan_balance``: the moves that would balance the cluster.
 
     ``moves`` has at most 1,000 entries. ``obstacle`` tells why no plan can be made now, or is
     empty. ``pinned`` is the number of partitions that balancing leaves as they are.
@@ -166,8 +168,8 @@ class BalanceInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ClosedReplicaInfo:
-    """A replica that is closed although its ``node`` (an id) runs. ``topic`` is empty for the
-    cluster's metadata."""
+    """A replica that is closed although its ``node`` (an id) runs, in
+    ``client.cluster_status().closed``. ``topic`` is empty for the cluster's metadata."""
 
     node: str
     topic: str
@@ -178,7 +180,7 @@ class ClosedReplicaInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ProblemInfo:
-    """A condition that needs an operator.
+    """A condition that needs an operator, in ``client.cluster_status().problems``.
 
     - ``name``: that of its alert without ``Quorumlog``, such as ``DiskFull``; or
       ``ProblemsUnknown``. Later releases may add names.
@@ -200,7 +202,7 @@ class ProblemInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class StopInfo:
-    """The result of ``AsyncClient.can_stop``.
+    """The result of ``client.can_stop``: whether it is safe to stop a node now.
 
     ``obstacles`` has the reasons against it by partition (``TOPIC/PARTITION``, or ``metadata``).
     ``unavailable`` names the partitions that would be unavailable meanwhile, which the caller has
@@ -219,7 +221,8 @@ class StopInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """The cluster as node ``node_id`` knows it. ``leader`` is the leader of the metadata.
+    """The result of ``client.cluster_status``: the cluster as node ``node_id`` knows it. ``leader``
+    is the leader of the metadata.
 
     - ``has_majority``: False if that node knows no leader of the metadata. Then nothing can be
       changed, and this information may be outdated.

@@ -30,7 +30,8 @@ _log = get_logger(__name__)
 
 @checks_arguments
 class Permissions:
-    """The tokens and rules of a cluster. Most calls need the permission ``grant`` on ``cluster``.
+    """Manages the tokens and rules of a cluster. Get it as ``AsyncClient.permissions``. Most calls
+    need the permission ``grant`` on ``cluster``.
 
     When a change returns, it is in effect on all nodes that could be reached within a second. The
     others are in ``unconfirmed_nodes``. A change that would lock out the last operator raises
@@ -199,7 +200,11 @@ def _fields(rules: Iterable[Any], kind: type) -> list[dict[str, Any]]:
 
 
 class SyncPermissions:
-    """As :class:`Permissions`, for programs without asyncio."""
+    """Manages the tokens and rules of a cluster. Get it as ``Client.permissions``. Most calls need
+    the permission ``grant`` on ``cluster``.
+
+    ``AsyncPermissions`` describes when a change takes effect.
+    """
 
     def __init__(self, permissions: Permissions, background: BackgroundLoop) -> None:
         """Use ``client.permissions``."""

@@ -25,7 +25,7 @@ the other running nodes. The node does not get this value: it has its own, short
 @subclassable
 @dataclass(frozen=True, slots=True)
 class QuotaInfo:
-    """The quota of one subject, and how much of it is used.
+    """The quota of one subject, and how much of it is used. ``client.list_quotas`` returns these.
 
     Attributes:
         limits: by the names of the arguments of ``set_quota``. -1: no limit.
@@ -42,7 +42,7 @@ class QuotaInfo:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ConnectedClient:
-    """One connection to a node.
+    """One connection to a node, in ``client.list_clients().clients``.
 
     Attributes:
         address: ``HOST:PORT``, as the node sees it.
@@ -61,7 +61,7 @@ class ConnectedClient:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ClientsInfo:
-    """The connections of clients to all nodes.
+    """The result of ``client.list_clients``: the connections of clients to all nodes.
 
     Attributes:
         clients: the oldest first.

@@ -61,7 +61,11 @@ if TYPE_CHECKING:
 
 
 class Client(Coordinator):
-    """A client of one cluster, for programs without asyncio. Use it in a ``with`` statement.
+    """The synchronous client, which creates topics, and returns producers, consumers, queues,
+    tables, locks and event stores.
+
+    Prefer ``quorumlog.connect`` to this constructor, which takes only the ``host:port`` of nodes.
+    Use the client in a ``with`` statement.
 
     Several threads can share it. The arguments are those of ``AsyncClient``.
     """
@@ -186,6 +190,9 @@ class Client(Coordinator):
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
 
+        This is the usual way to get an event store. Unlike ``open_event_store``, it works at every
+        address, and for several processes.
+
         Args:
             types: the classes of the events. None: events have plain data, such as dicts.
             subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
@@ -238,6 +245,9 @@ class Client(Coordinator):
     ) -> RecordMetadata:
         """Append ``records`` atomically, only if the partition ends at ``offset``.
 
+        Choose it when any other write to the partition must make this one fail. If only the records
+        of some keys matter, prefer ``append_keyed``. Without a condition, use a ``producer``.
+
         The first record then gets ``offset``. So a decision that rests on all records before it is
         still valid when it is appended.
 
@@ -268,6 +278,10 @@ class Client(Coordinator):
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
         ``key_index``.
+
+        Choose it for optimistic concurrency on single keys. For events, prefer ``event_store``,
+        which is built on it. A record that only has a key, and no condition, needs just a
+        ``producer``.
 
         The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
         id in its header ``quorumlog-id``. If the partition has the records with these ids already,
@@ -727,7 +741,11 @@ class Client(Coordinator):
         codec: Codec[V] | None = None,
         partitioner: str = "crc32c",
     ) -> "lazy.SyncProducer[V]":
-        """Return a producer for one topic.
+        """Return a producer for one topic. This is the usual way to write records.
+
+        Keep it for many records, and close it at the end. Only a write with a condition needs
+        another call: ``append_once`` for a new message id, ``append_keyed`` for the version of a
+        key, or ``append_at`` for the end of a partition.
 
         Args:
             batch_bytes: maximum size of a batch, up to 4 MiB. Larger batches increase throughput
@@ -781,6 +799,10 @@ class Client(Coordinator):
     ) -> "lazy.AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
+        Choose it when your program may send a message again, as after a restart or a repeated
+        webhook. Otherwise prefer a ``producer``, which is faster, and whose own retries never
+        duplicate a record.
+
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
         atomically. After any error, the call can be repeated.
 
@@ -798,7 +820,11 @@ class Client(Coordinator):
     def newest(
         self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
-        """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
+        """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``.
+
+        ``read_key`` also returns the earlier ones. If you only ever need the present values of
+        keys, prefer a ``table``.
+        """
         return self._background.run(self._client.newest(topic, key, topic_id=topic_id))
 
     def read_key(
@@ -812,6 +838,9 @@ class Client(Coordinator):
     ) -> Iterator[VersionedRecord]:
         """Return the records of ``key`` in the order of their versions. Needs the topic setting
         ``key_index``.
+
+        Choose it for the history of one key, and ``newest`` for only its last record. Without the
+        index, ``consumer(key=...)`` finds the records by a scan.
 
         Versions are missing where records were deleted.
 
@@ -1059,6 +1088,9 @@ class Client(Coordinator):
     ) -> "lazy.SyncQueue[V]":
         """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
+        Choose it for jobs that succeed, fail or wait one by one, with any number of workers. To
+        process each partition in order, prefer ``consumer(group=...)``.
+
         The consumer that has joined last decides ``max_attempts`` and ``ordered`` for the group.
 
         Args:
@@ -1094,7 +1126,9 @@ class Client(Coordinator):
         return self._background.register(SyncQueue(made, self._background), again)
 
     def group(self, name: str) -> "lazy.SyncGroup":
-        """Return a consumer group or a queue, to describe, reset or delete it."""
+        """Return a consumer group or a queue, to describe, reset or delete it. To read as a member,
+        use ``consumer(group=...)`` or ``queue``.
+        """
         check_running("this client")
         made = self._client.group(name)
         from quorumlog.client.groups.admin import SyncGroup
@@ -1168,6 +1202,9 @@ class Client(Coordinator):
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 
+        Choose it for a single read at a known offset. To keep reading, prefer ``consumer``, which
+        reads ahead and tracks its position.
+
         At the end of the log, wait up to ``max_wait_s`` (at most an hour) for new records, then
         return an empty list. Offsets that compaction has removed are skipped, also at the end of
         the log.
@@ -1190,7 +1227,9 @@ class Client(Coordinator):
     def offset(
         self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
     ) -> int:
-        """Return the present offset of ``start`` in a partition."""
+        """Return the present offset of ``start`` in a partition. For the first offset and the end
+        of all partitions, use ``offsets``.
+        """
         return self._background.run(self._client.offset(topic, partition, start, topic_id=topic_id))
 
     def offsets(self, topic: str) -> dict[int, OffsetRange]:
@@ -1234,6 +1273,9 @@ class Client(Coordinator):
     ) -> dict[int, int]:
         """Store the offsets to continue from, by partition, under ``name``. Returns the stored
         offsets.
+
+        Choose it to set a checkpoint without reading. A consumer with ``checkpoint=`` stores its
+        own position with ``commit`` or ``work``.
 
         The checkpoint is replicated and durable when this returns. It moves back only with
         ``rewind``. Each partition is committed separately, so some may be stored when an error is

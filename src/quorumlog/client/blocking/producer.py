@@ -34,7 +34,8 @@ T = TypeVar("T")
 @subclassable
 @dataclass(frozen=True, slots=True)
 class SyncSubmittedRun:
-    """A chunk: records of one ``submit_many`` call that are acknowledged or fail together.
+    """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a
+    list of them.
 
     ``positions`` are their positions in the call. ``acknowledged`` ends with their offsets, or with
     the error.
@@ -47,6 +48,11 @@ class SyncSubmittedRun:
 class SyncProducer(Handle, Generic[V]):
     """A producer for one topic. ``Client.producer`` creates it. ``Producer`` describes its
     behaviour and errors.
+
+    - ``send`` waits for one record. Begin with it.
+    - ``send_many`` waits for the records of an iterable, and is the fastest.
+    - ``produce`` buffers one record, for a high rate of single records.
+    - ``submit`` and ``submit_many`` buffer records, and return futures with their offsets.
 
     Several threads can share it. The records of each thread keep their order.
     """
@@ -96,7 +102,10 @@ class SyncProducer(Handle, Generic[V]):
         timestamp: datetime | int | None = None,
         timeout_s: float | None = None,
     ) -> RecordMetadata:
-        """Append one record and wait until it is committed.
+        """Append one record and wait until it is committed. Begin with this method.
+
+        In a loop, each call waits for a round trip and a disk flush. For many records, prefer
+        ``send_many`` if you have an iterable, or ``produce`` if they arise one by one.
 
         ``timestamp`` is the time of the event: a datetime with a time zone, or milliseconds since
         1970. Readers get it as ``event_time``. If the call is cancelled, the record is still sent.
@@ -130,7 +139,11 @@ class SyncProducer(Handle, Generic[V]):
         timestamp: datetime | int | None = None,
     ) -> "concurrent.futures.Future[RecordMetadata]":
         """Queue one record, waiting for space in the buffer. Returns a future with its
-        acknowledgement. For many records, :meth:`produce` and :meth:`send_many` are much faster."""
+        acknowledgement.
+
+        Choose it to continue now, and get the offset of this record later. If you need no future,
+        prefer ``produce`` or ``send_many``, which are much faster.
+        """
         if timestamp is not None:
             warn_of_seconds(timestamp)
 
@@ -152,8 +165,11 @@ class SyncProducer(Handle, Generic[V]):
         partition: int | None = None,
         timestamp: datetime | int | None = None,
     ) -> None:
-        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
-        or an error as :meth:`send` raises it. This is the fastest call for single records.
+        """Queue one record, without waiting until it is committed.
+
+        Choose it for many records that arise one by one: it is the fastest call for those. If the
+        next step relies on the record, use ``send``. The optional ``on_delivery`` is called once
+        with the outcome: a ``RecordMetadata``, or an error as ``send`` raises it.
 
         This waits for space in the buffer, and the first time for the topic's metadata.
         ``on_delivery`` runs in the thread of the client, so it must not block or use the client.
@@ -174,6 +190,9 @@ class SyncProducer(Handle, Generic[V]):
         """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
         each chunk of them.
 
+        Prefer ``send_many``, unless you need the offset or the error of each record, or must
+        continue before they are committed.
+
         This waits for space in the buffer, but not for acknowledgements. If a record is invalid,
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
@@ -191,7 +210,10 @@ class SyncProducer(Handle, Generic[V]):
     def send_many(
         self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
     ) -> SendSummary:
-        """Append many records and wait until all are committed. This is the fastest way.
+        """Append many records and wait until all are committed.
+
+        Choose it whenever you have a list or a generator: it is the fastest way. Each item is a
+        value, ``(key, value)`` or a ``RecordData``. The call is not atomic.
 
         ``records`` is read in the calling thread, as fast as its records can be sent. After an
         error, no further records are read, and the error is raised when every record that was sent

@@ -28,7 +28,12 @@ _STOP_CHECK_S: Final = 0.05
 
 
 class SyncJob(Delivery[V]):
-    """As :class:`Job`. Any thread can settle it."""
+    """A record that only this queue consumer has, while its queue is open. A ``SyncQueue`` returns
+    it, or passes it to the handler of ``work``.
+
+    ``work`` settles it for you. Otherwise accept, release or reject it once, in any thread.
+    ``AsyncJob`` describes the errors.
+    """
 
     __slots__ = ("_background", "_queue")
 
@@ -74,7 +79,15 @@ class SyncJob(Delivery[V]):
 
 
 class SyncQueue(Handle, Generic[V]):
-    """As :class:`Queue`, for a ``with`` statement. Any number of threads can get jobs from it."""
+    """A queue consumer, which gets records of a topic that no other consumer of its group has.
+    ``Client.queue`` returns it.
+
+    Prefer ``work``, which settles each job by the outcome of your handler. Iterate or call ``get``
+    only to settle jobs yourself.
+
+    Use it in a ``with`` statement. Any number of threads can get jobs from it. ``AsyncQueue``
+    describes what happens during an outage.
+    """
 
     def __init__(self, queue: Queue[V], background: BackgroundLoop) -> None:
         """Use ``client.queue``."""

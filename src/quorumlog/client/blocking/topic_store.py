@@ -20,7 +20,8 @@ from quorumlog.types import Start
 
 
 class TopicEventStore(EventStore):
-    """An event store of a client. It also has subscriptions whose positions the cluster stores."""
+    """The ``EventStore`` that ``Client.event_store`` returns. It adds ``group_consumer`` and
+    ``queue``, whose positions the cluster stores."""
 
     def _codec(self) -> RecordCodec[Event]:
         """Return the codec that turns delivered records into events, after checking the store.
@@ -61,6 +62,9 @@ class TopicEventStore(EventStore):
     ) -> "lazy.SyncQueue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
+        Choose it to share the events among several workers. If the order across streams matters,
+        use ``group_consumer``.
+
         An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
         The arguments are those of ``client.queue``. Close the queue before the store.
         """
@@ -83,6 +87,9 @@ class TopicEventStore(EventStore):
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.SyncGroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
+
+        Prefer it to ``subscribe`` if the cluster should store the position. For several workers at
+        once, use ``queue``.
 
         One member at a time gets all events in their order. The arguments are those of
         ``client.group_consumer``. Close the consumer before the store.

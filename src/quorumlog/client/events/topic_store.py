@@ -22,7 +22,9 @@ from quorumlog.types import Start
 
 
 class AsyncTopicEventStore(AsyncEventStore):
-    """An event store of a client. It also has subscriptions whose positions the cluster stores."""
+    """The event store that ``AsyncClient.event_store`` returns. To the methods of
+    ``AsyncEventStore`` it adds ``group_consumer`` and ``queue``, whose positions the cluster
+    stores."""
 
     def __init__(
         self,
@@ -50,6 +52,9 @@ class AsyncTopicEventStore(AsyncEventStore):
     ) -> "lazy.Queue[Event]":
         """Return a work queue whose jobs have an event as their ``value``.
 
+        Choose it to share the events among several workers. If the order across streams matters,
+        use ``group_consumer``.
+
         An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
         The arguments are those of ``client.queue``. Close the queue before the store.
         """
@@ -72,6 +77,9 @@ class AsyncTopicEventStore(AsyncEventStore):
         ttl_s: float = DEFAULT_TTL_S,
     ) -> "lazy.GroupConsumer[Event]":
         """Return a member of a consumer group whose records have an event as their ``value``.
+
+        Prefer it to ``subscribe`` if the cluster should store the position. For several workers at
+        once, use ``queue``.
 
         One member at a time gets all events in their order. The arguments are those of
         ``client.group_consumer``. Close the consumer before the store.

@@ -142,7 +142,11 @@ def groups_among(tables: Sequence[str]) -> dict[str, Kind]:
 
 @checks_arguments
 class Group:
-    """A consumer group or a queue, for operators. Its calls raise ``UnknownGroup``."""
+    """Describes, resets or deletes a consumer group or a queue. ``AsyncClient.group`` returns it.
+
+    To read as a member, use ``client.consumer(group=...)``. The calls raise ``UnknownGroup`` if the
+    group does not exist.
+    """
 
     def __init__(self, services: GroupServices, name: str) -> None:
         """Use ``client.group``."""
@@ -548,7 +552,11 @@ class Group:
 
 
 class SyncGroup(Handle):
-    """As :class:`Group`, for programs without asyncio."""
+    """Describes, resets or deletes a consumer group or a queue. ``Client.group`` returns it.
+
+    To read as a member, use ``client.consumer(group=...)``. The calls raise ``UnknownGroup`` if the
+    group does not exist.
+    """
 
     def __init__(self, group: Group, background: BackgroundLoop) -> None:
         """Use ``client.group``."""

@@ -30,6 +30,7 @@ from quorumlog.types import NO_HEADERS, Offset, V, with_event_time
 
 class Reject(Rejection):
     """The exception with which a handler makes its record a dead letter, without another attempt.
+    Raise it for a record that can never succeed, and ``RetryLater`` if the record is not at fault.
 
     The message is the reason.
     """
@@ -247,8 +248,11 @@ def _reason(reason: str) -> str:
 
 
 class Job(Delivery[V]):
-    """A record that only this queue consumer has, while its queue is open. Accept, release or
-    reject it once.
+    """A record that only this queue consumer has, while its queue is open. An ``AsyncQueue``
+    returns it, or passes it to the handler of ``work``. In annotations, prefer the name
+    ``AsyncJob`` to ``Job``.
+
+    ``work`` settles it for you. Otherwise accept, release or reject it once.
 
     These calls return when the outcome is replicated. They raise ``AssignmentLost`` if the queue's
     lease was lost first: the record may then be delivered again. After a call was interrupted or

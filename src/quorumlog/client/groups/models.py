@@ -17,7 +17,8 @@ class TopicPartition(NamedTuple):
 @subclassable
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """A member of a consumer group, or a queue consumer.
+    """A member of a consumer group, or a queue consumer, in
+    ``client.group(name).describe().members``.
 
     Attributes:
         id: the id of its lease. For a Kafka client, a hash of its member id.
@@ -34,7 +35,7 @@ class GroupMember:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class GroupPartition:
-    """How far a group is in one partition.
+    """How far a group is in one partition, in ``client.group(name).describe().partitions``.
 
     Attributes:
         position: the next offset to read. In a queue, earlier records may be unfinished.
@@ -69,7 +70,7 @@ class GroupPartition:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A consumer group or a queue.
+    """A consumer group or a queue, as ``client.group(name).describe`` returns it.
 
     Attributes:
         dead_letters: by topic, the number of dead letters that were not redriven. It is empty for a
@@ -88,7 +89,8 @@ class GroupInfo:
 
 
 class Reset(NamedTuple):
-    """The position of a group in a partition before and after a reset. None: it had none."""
+    """What ``client.group(name).reset`` returns for each partition: the committed offset before and
+    after. None: the group had none."""
 
     partition: int
     before: int | None
@@ -97,6 +99,7 @@ class Reset(NamedTuple):
 
 class DeadLetter(NamedTuple):
     """A record that a queue, or the ``work`` of a consumer group, has given up.
+    ``client.group(name).dead_letters`` returns these.
 
     Attributes:
         record: the record with the topic, partition, offset and time that it had at first.

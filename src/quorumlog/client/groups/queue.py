@@ -69,7 +69,12 @@ class QueueOptions(Generic[V]):
 
 
 class Queue(KeepsFormerNames, Generic[V]):
-    """A queue consumer, which gets records of a topic that no other consumer of its group has.
+    """A queue consumer for asyncio, which gets records of a topic that no other consumer of its
+    group has. ``AsyncClient.queue`` returns it. In annotations, prefer the name ``AsyncQueue`` to
+    ``Queue``.
+
+    Prefer ``work``, which settles each job by the outcome of your handler. Iterate or call ``get``
+    only to settle jobs yourself.
 
     Use it in an ``async with`` statement. Any number of tasks can get jobs from it.
 

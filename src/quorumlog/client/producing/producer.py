@@ -169,7 +169,8 @@ class ProducerOptions(Generic[V]):
 @subclassable
 @dataclass(frozen=True, slots=True)
 class SubmittedRun:
-    """A chunk: records of one ``submit_many`` call that are acknowledged or fail together.
+    """A chunk of records that are acknowledged or fail together. ``producer.submit_many`` returns a
+    list of them.
 
     ``positions`` are their positions in the call. ``acknowledged`` ends with their offsets, or with
     the error.
@@ -191,7 +192,13 @@ class Inbox(Protocol):
 
 
 class Producer(KeepsFormerNames, Generic[V]):
-    """A producer for one topic. ``AsyncClient.producer`` creates it. Use it in one event loop.
+    """A producer for one topic, for asyncio. ``AsyncClient.producer`` returns it. Use it in one
+    event loop. In annotations, prefer the name ``AsyncProducer`` to ``Producer``.
+
+    - ``send`` waits for one record. Begin with it.
+    - ``send_many`` waits for the records of an iterable, and is the fastest.
+    - ``produce`` buffers one record, for a high rate of single records.
+    - ``submit`` and ``submit_many`` buffer records, and return futures with their offsets.
 
     The records of one partition are appended in the order of the calls, each exactly once, even if
     the leader changes or a response is lost. By default, a record with a key goes to partition
@@ -304,7 +311,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         timestamp: datetime | int | None = None,
         timeout_s: float | None = None,
     ) -> RecordMetadata:
-        """Append one record and wait until it is committed.
+        """Append one record and wait until it is committed. Begin with this method.
+
+        In a loop, each call waits for a round trip and a disk flush. For many records, prefer
+        ``send_many`` if you have an iterable, or ``produce`` if they arise one by one.
 
         ``timestamp`` is the time of the event: a datetime with a time zone, or milliseconds since
         1970. Readers get it as ``event_time``. If the call is cancelled, the record is still sent.
@@ -351,6 +361,9 @@ class Producer(KeepsFormerNames, Generic[V]):
         """Queue one record. Returns a future with its acknowledgement, or with an error as
         :meth:`send` raises it.
 
+        Choose it to continue now, and await the offset of this record later. If you need no future,
+        prefer ``produce``, which is faster.
+
         This waits for space in the buffer, and the first time for the topic's metadata.
         :meth:`flush` and :meth:`close` raise the first error, even if the program does not await
         the future.
@@ -393,8 +406,11 @@ class Producer(KeepsFormerNames, Generic[V]):
         partition: int | None = None,
         timestamp: datetime | int | None = None,
     ) -> None:
-        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
-        or an error as :meth:`send` raises it. This is the fastest call for single records.
+        """Queue one record, without waiting until it is committed.
+
+        Choose it for many records that arise one by one: it is the fastest call for those. If the
+        next step relies on the record, use ``send``. The optional ``on_delivery`` is called once
+        with the outcome: a ``RecordMetadata``, or an error as ``send`` raises it.
 
         This waits as :meth:`submit` does, and at times lets the event loop run. If the call is
         cancelled, the record may be queued. ``on_delivery`` runs in the event loop, so it must be a
@@ -444,6 +460,9 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> list[SubmittedRun]:
         """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
         each chunk of them.
+
+        Prefer ``send_many``, unless you need the offset or the error of each record, or must
+        continue before they are committed.
 
         This waits for space in the buffer, but not for acknowledgements. If a record is invalid,
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
@@ -523,7 +542,10 @@ class Producer(KeepsFormerNames, Generic[V]):
     async def send_many(
         self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
     ) -> SendSummary:
-        """Append many records and wait until all are committed. This is the fastest way.
+        """Append many records and wait until all are committed.
+
+        Choose it whenever you have a list or a generator: it is the fastest way. Each item is a
+        value, ``(key, value)`` or a ``RecordData``. The call is not atomic.
 
         ``records`` is read in steps of 10,000, as fast as they can be sent. After an error, no
         further records are read, and the error is raised when every record that was sent is

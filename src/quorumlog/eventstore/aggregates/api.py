@@ -26,7 +26,8 @@ Arguments = TypeVarTuple("Arguments")
 
 
 class Aggregates(Generic[S]):
-    """The streams of a store as instances of one class. Any number of threads may use it."""
+    """The streams of a store as instances of one class. ``store.aggregates`` returns it. Change a
+    stream with ``execute``, and query it with ``load``. Any number of threads may use it."""
 
     def __init__(self, engine: Engine[S], calls: ThreadCalls) -> None:
         """Use :meth:`EventStore.aggregates`."""
@@ -34,7 +35,8 @@ class Aggregates(Generic[S]):
         self._calls = calls
 
     def load(self, stream: str, *, as_of: int | datetime | None = None) -> Aggregate[S]:
-        """The state after all events of ``stream``.
+        """The state after all events of ``stream``. Choose it for queries. To change the stream,
+        call ``execute``, which gets the state itself.
 
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.
@@ -84,8 +86,9 @@ class Aggregates(Generic[S]):
 
 
 class AsyncAggregates(Generic[S]):
-    """The methods of :class:`Aggregates`, for the tasks of one event loop. A cancelled command may
-    still append its events."""
+    """The streams of a store as instances of one class, for the tasks of one event loop.
+    ``AsyncEventStore.aggregates`` returns it. Change a stream with ``execute``, and query it with
+    ``load``. A cancelled command may still append its events."""
 
     def __init__(self, engine: Engine[S], calls: TaskCalls) -> None:
         """Use :meth:`AsyncEventStore.aggregates`."""
@@ -93,7 +96,8 @@ class AsyncAggregates(Generic[S]):
         self._calls = calls
 
     async def load(self, stream: str, *, as_of: int | datetime | None = None) -> Aggregate[S]:
-        """The state after all events of ``stream``.
+        """The state after all events of ``stream``. Choose it for queries. To change the stream,
+        call ``execute``, which gets the state itself.
 
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.

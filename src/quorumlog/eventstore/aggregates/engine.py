@@ -78,7 +78,8 @@ _UUID_VERSION_8_AND_VARIANT: Final = 0x8 << 76 | 0x2 << 62
 @subclassable
 @dataclass(frozen=True, slots=True)
 class Aggregate(Generic[S]):
-    """The state of a stream.
+    """The state of a stream with its version, as ``load`` and ``execute`` of ``store.aggregates``
+    return it. Your own classes do not inherit from it.
 
     Attributes:
         state: a copy, which the program may change.

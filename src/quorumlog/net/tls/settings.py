@@ -21,8 +21,9 @@ VARIABLES: Final = ("QUORUMLOG_TLS_CA", "QUORUMLOG_TLS_CERT", "QUORUMLOG_TLS_KEY
 @subclassable
 @dataclass(frozen=True, slots=True, init=False)
 class Tls:
-    """The PEM files for TLS. You can replace them while the program runs: the next connection
-    notices that, and they are used when they have passed their checks.
+    """The PEM files for TLS. Pass it as ``tls`` to ``connect`` if the cluster uses TLS, or to
+    ``Replicated``. You can replace them while the program runs: the next connection notices that,
+    and they are used when they have passed their checks.
 
     Args:
         ca: the certificates of all authorities to trust.
