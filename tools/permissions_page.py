@@ -149,29 +149,49 @@ def _cell(rule: CallRule, needs: list[Need]) -> str:
     return (", ".join(map(_need, needs)) or without_needs[rule.callers]) + note
 
 
-def _rows(pairs: Iterable[tuple[str, str]]) -> list[str]:
-    """Calls or routes with the same second cell share a row."""
-    names: dict[str, list[str]] = {}
-    for name, cell in pairs:
-        names.setdefault(cell, []).append(name)
-    return [f"| {', '.join(each)} | {cell} |" for cell, each in names.items()]
+class _Call(NamedTuple):
+    name: str
+    cell: str
+    label: str = ""
+
+
+def _rows(calls: Iterable[_Call]) -> list[str]:
+    """Calls or routes with the same second cell share a row, which has each label once."""
+    names: dict[str, dict[str, list[str]]] = {}
+    for call in calls:
+        names.setdefault(call.cell, {}).setdefault(call.label, []).append(f"`{call.name}`")
+    rows = []
+    for cell, by_label in names.items():
+        parts = [
+            f"{' or '.join(each)} {label}" if label else ", ".join(each)
+            for label, each in by_label.items()
+        ]
+        rows.append(f"| {'; '.join(parts)} | {cell} |")
+    return rows
 
 
 def page() -> str:
     found = list(examples())
-    services: dict[str, list[tuple[str, str]]] = {}
+    services: dict[str, list[_Call]] = {}
     for method, rule in RULES.items():
         _, service, name = method.split("/")
         variants = [(each.label, each.needs) for each in found if each.method == method]
         services.setdefault(service, []).extend(
-            (f"`{name}` {label}".strip(), _cell(rule, needs))
-            for label, needs in variants or [("", [])]
+            _Call(name, _cell(rule, needs), label) for label, needs in variants or [("", [])]
         )
     lines = [_HEAD.rstrip()]
+    uniform = []
     for service, calls in services.items():
-        lines += ["", f"## `{service}`", "", "| calls | need |", "|---|---|", *_rows(calls)]
+        rows = _rows(calls)
+        if len(rows) == 1:
+            uniform.append(_Call(service, calls[0].cell))
+        else:
+            lines += ["", f"## `{service}`", "", "| calls | need |", "|---|---|", *rows]
+    lines += ["", "## Other services", "", "| all calls of | need |", "|---|---|", *_rows(uniform)]
     routes = (
-        (f"`{route.method} {route.path}`", ", ".join(f"`{each}`" for each in route.needs) or "none")
+        _Call(
+            f"{route.method} {route.path}", ", ".join(f"`{each}`" for each in route.needs) or "none"
+        )
         for route in ROUTES
     )
     return "\n".join([*lines, _HTTP_HEAD, *_rows(routes)]) + "\n"
