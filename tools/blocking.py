@@ -9,7 +9,7 @@ in one of two ways:
   public method becomes a *forwarder*, such as ``return
   self._background.run(self._client.whoami())``.
 - ``TRANSLATED``: the copy needs no event loop. Each method, also a private one, becomes the text of
-  the original without ``async`` and ``await``.
+  the original without ``async`` and ``await`` (:func:`translate`).
 
 The methods in ``ITERATION`` are always translated, because a thread takes records from the cursor
 without the event loop.
@@ -22,9 +22,11 @@ import ast
 import re
 import subprocess
 import sys
+import tokenize
 from collections.abc import Iterator
 from copy import deepcopy
 from functools import cache
+from io import StringIO
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -131,24 +133,19 @@ ITERATION: Final = {
 """The only methods that are translated for these copies. The function ``_seconds`` of their module
 checks timeouts: in the wrapper of ``checks_arguments``, a signal handler could drop a result."""
 
-TRANSLATIONS: Final = {
-    # A thread need not pause for other tasks (runtime/pacer.py).
-    r" +pacer = self\._pacer\n +pacer\.unchecked -= 1\n +if pacer\.unchecked < 0:\n": "",
-    r" +await self\._pace\w*\(\)\n": "",
-    r"asyncio\.current_task\(": "threading.get_ident(",
-    r"\bAwaitable\[(.*?)\]\]": r"\1]",
-    r"\bStopAsyncIteration\b": "StopIteration",
-    r"\bdef aclose\b": "def close",
-    r"\[(\w+) async for \1 in (.*)\]": r"list(\2)",
-    r"(?:asyncio\.)?to_thread\(\s*([\w.]+),?\s*": r"\1(",
-    r"\b(async|await) ": "",
-    r"__a(enter|exit|iter|next)__": r"__\1__",
-    r"\bAsync(?=[A-Z])": "",
-    r"_async\b": "",
-    r"\bTaskCalls\b": "ThreadCalls",
-    r"\b(Queue|GroupConsumer)\[": r"Sync\1[",
+RENAMED: Final = {
+    "GroupConsumer": "SyncGroupConsumer",
+    "Queue": "SyncQueue",
+    "StopAsyncIteration": "StopIteration",
+    "TaskCalls": "ThreadCalls",
+    "__aenter__": "__enter__",
+    "__aexit__": "__exit__",
+    "__aiter__": "__iter__",
+    "__anext__": "__next__",
+    "aclose": "close",
+    "anext": "next",
 }
-"""The regular expressions that turn a method for asyncio into one for threads, in this order."""
+"""The names in translated code. All others only lose the prefix ``Async`` or suffix ``_async``."""
 
 LEASES: Final = {
     "AsyncLease": "Lease",
@@ -291,10 +288,7 @@ def _replace_after_mark(lines: list[str], kind: ast.ClassDef, methods: list[str]
 
 
 def _translated_methods(twin: Twin, not_generated: set[str]) -> Iterator[str]:
-    """Yield the methods of the original as source for threads.
-
-    This works on the text and not on the syntax tree, which has no comments.
-    """
+    """Yield the methods of the original as source for threads."""
     module, class_name = _split(twin.original)
     lines = _source(module).splitlines()
     iteration = ITERATION.get(_split(twin.copy)[1], ())
@@ -308,8 +302,7 @@ def _translated_methods(twin: Twin, not_generated: set[str]) -> Iterator[str]:
         check = _timeout_check(function) if iteration else []
         head = lines[first_line - 1 : docstring_end]
         text = "\n".join(head + check + lines[docstring_end : function.end_lineno])
-        for pattern, replacement in TRANSLATIONS.items():
-            text = re.sub(pattern, replacement, text)
+        text = translate(text)
         if re.search(r"\basyncio\.\w", text):
             sys.exit(
                 f"{twin.original}.{function.name} uses asyncio: write it by hand in {twin.copy}"
@@ -433,11 +426,15 @@ def _docstring(original: Function) -> list[str]:
     """Return the indented lines of the docstring of ``original``, reworded for threads."""
     if not (text := ast.get_docstring(original)):
         return []
-    text = re.sub(rf"\n +{ASYNCIO_PARAMETER}: .*|await |async (?=with|for)", "", text)
-    text = text.replace("AsyncClient", "Client").replace("an ``with", "a ``with")
-    text = text.replace("with ``await`` or ``with``", "in a ``with`` statement")
+    text = _reworded(text)
     closing = "" if "\n" not in text and len(text) <= _MAX_ONE_LINE_DOCSTRING else "\n"
     return [f"        {line}".rstrip() for line in f'"""{text}{closing}"""'.splitlines()]
+
+
+def _reworded(docstring: str) -> str:
+    text = re.sub(rf"\n +{ASYNCIO_PARAMETER}: .*|await |async (?=with|for)|_async\b", "", docstring)
+    text = text.replace("AsyncClient", "Client").replace("an ``with", "a ``with")
+    return text.replace("with ``await`` or ``with``", "in a ``with`` statement")
 
 
 def _copy_docstring(original: Function, function: Function, lines: list[str]) -> None:
@@ -467,6 +464,98 @@ def _with_imports(text: str, module: str, origins: dict[str, str]) -> str:
 def _ruff(module: str, text: str, *arguments: str) -> str:
     command = [find_ruff_bin(), *arguments, "--quiet", f"--stdin-filename={_path(module)}"]
     return subprocess.check_output(command, input=text, encoding="utf-8", cwd=ROOT)
+
+
+# ------------------------------------------------------------------------------ translating
+
+
+def translate(method: str) -> str:
+    """Return the source of an asyncio method, indented as in its class, as a synchronous one.
+
+    The syntax tree says what to replace, so strings and comments stay as they are. The replacements
+    are made in the text, because ``ast.unparse`` would drop the comments.
+    """
+    header = "class _:\n"
+    source = f"{header}{method}\n"
+    # One at a time, because each moves the positions of the others, and can contain some.
+    while (changed := _with_one_replacement(source)) is not None:
+        source = changed
+    return _with_synchronous_names(source).removeprefix(header).rstrip()
+
+
+def _with_one_replacement(source: str) -> str | None:
+    lines = source.encode().splitlines(keepends=True)  # the columns of a tree count bytes
+    for parent in ast.walk(ast.parse(source)):
+        for node, text in _replacements(parent, source):
+            if text == _text(node, source):
+                continue
+            assert node.end_lineno is not None
+            middle = b""
+            if text:
+                before = lines[node.lineno - 1][: node.col_offset]
+                after = lines[node.end_lineno - 1][node.end_col_offset :]
+                middle = before + text.encode() + after
+            lines[node.lineno - 1 : node.end_lineno] = [middle]
+            return b"".join(lines).decode()
+    return None
+
+
+def _replacements(node: ast.AST, source: str) -> Iterator[tuple[ast.expr | ast.stmt, str]]:
+    """Yield ``node`` or parts of it, each with its synchronous text. Empty: remove its lines."""
+    match node:
+        case ast.stmt() if _is_pacing(node):
+            yield node, ""
+        case ast.Call(
+            ast.Name("to_thread") | ast.Attribute(attr="to_thread" | "_to_thread"),
+            [function, *arguments],
+            keywords,
+        ):
+            passed = ", ".join(_text(each, source) for each in (*arguments, *keywords))
+            yield node, f"{_text(function, source)}({passed})"
+        case ast.Attribute(ast.Name("asyncio"), "current_task"):
+            yield node, "threading.get_ident"
+        case ast.Subscript(ast.Name("Awaitable"), result):
+            yield node, _text(result, source)
+        case ast.ListComp(ast.Name(item), [ast.comprehension(ast.Name(target), items, [])]):
+            if item == target:
+                yield node, f"list({_text(items, source)})"
+        case ast.FunctionDef() | ast.AsyncFunctionDef() if ast.get_docstring(node):
+            yield node.body[0], _reworded(_text(node.body[0], source))
+    annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+    if isinstance(annotation, ast.Constant) and isinstance(annotation.value, str):
+        yield annotation, repr(_with_synchronous_names(annotation.value))
+
+
+def _is_pacing(statement: ast.stmt) -> bool:
+    """Whether ``statement`` only serves to pause for other tasks (runtime/pacer.py)."""
+    match statement:
+        case ast.Assign([ast.Name("pacer")]) | ast.AugAssign(ast.Attribute(ast.Name("pacer"))):
+            return True
+        case ast.If(ast.Compare(ast.Attribute(ast.Name("pacer"))), body, []):
+            return all(map(_is_pacing, body))
+        case ast.Expr(ast.Await(ast.Call(ast.Attribute(ast.Name("self"), name)))):
+            return name.startswith("_pace")
+    return False
+
+
+def _with_synchronous_names(source: str) -> str:
+    """Remove the keywords ``async`` and ``await``, and apply ``RENAMED``."""
+    lines = StringIO(source).readlines()
+    for token in reversed(list(tokenize.generate_tokens(StringIO(source).readline))):
+        if token.type != tokenize.NAME:
+            continue
+        (row, start), (_, end) = token.start, token.end
+        before, after = lines[row - 1][:start], lines[row - 1][end:]
+        if token.string in ("async", "await"):
+            lines[row - 1] = before + after.lstrip(" ")
+        else:
+            name = token.string.removeprefix("Async").removesuffix("_async")
+            lines[row - 1] = before + RENAMED.get(name, name) + after
+    return "".join(lines)
+
+
+def _text(node: ast.AST, source: str) -> str:
+    return ast.get_source_segment(source, node) or ""
 
 
 # ---------------------------------------------------------------------------------- reading

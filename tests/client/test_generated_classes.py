@@ -67,3 +67,19 @@ def test_a_change_of_the_iteration_reaches_the_synchronous_consumer(generate_wit
                 raise StopIteration
 """
     assert translated in generate_with("_cursor.take()", "_cursor.take_one()", *modules)
+
+
+@pytest.mark.parametrize(
+    ("original", "translated"),
+    [
+        ('await log("await AsyncLog")  # async too', 'log("await AsyncLog")  # async too'),
+        ('f("é", await to_thread(g(1).h, a, b=2))', 'f("é", g(1).h(a, b=2))'),
+        ("f([x async for x in a], b[0])", "f(list(a), b[0])"),
+        ("[x async for x in a if x]", "[x for x in a if x]"),
+        ("a: Awaitable[list[list[int]]] | None", "a: list[list[int]] | None"),
+        ("a: 'AsyncTable' = f('AsyncTable')", "a: 'Table' = f('AsyncTable')"),
+    ],
+)
+def test_the_translation_follows_the_syntax(original, translated):
+    method = blocking.translate(f"    async def f(self):\n        {original}")
+    assert method == f"    def f(self):\n        {translated}"
