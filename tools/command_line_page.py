@@ -95,6 +95,7 @@ def section(context: click.Context, lines: list[str], shared: Collection[str]) -
     command = context.command
     text = f"\n### {name_of(context)}\n\n"
     arguments = [each for each in command.collect_usage_pieces(context) if each != "[OPTIONS]"]
+    arguments += [line.split("`")[1] for line in options(context) if "[required]" in line]
     if arguments:
         text += f"`{context.command_path} {' '.join(arguments)}`\n\n"
     text += "\n".join(line.strip() for line in (command.help or "").strip().splitlines()) + "\n"
