@@ -46,14 +46,18 @@ def in_turns(rounds: int, *measures: Callable[[], T]) -> list[list[T]]:
     """What each of ``measures`` returned in each round.
 
     They run one after the other in every round, so what disturbs the machine for longer than a
-    round disturbs all of them; every other round runs them backwards, for none is always first.
+    round disturbs all of them.
     """
     results: list[list[T]] = [[] for _ in measures]
     for number in range(rounds):
-        order = range(len(measures))
-        for each in reversed(order) if number % 2 else order:
+        for each in order_of_round(range(len(measures)), number):
             results[each].append(measures[each]())
     return results
+
+
+def order_of_round(items: Sequence[T], number: int) -> Sequence[T]:
+    """Every other round runs backwards, so that none is always first."""
+    return items[::-1] if number % 2 else items
 
 
 def median_ratio(measured: Sequence[float], compared: Sequence[float]) -> float:

@@ -19,6 +19,18 @@ PEER_ROWS: Final = {
     "consume 100 B": "Replay 100 B",
     "leader killed": "Failover after `kill -9`",
 }
+ADVANTAGES: Final = {
+    "one record, p50": "acknowledges a single record sooner",
+    "one record, p99": "has fewer slow writes",
+    "produce one by one": "takes more small records a second",
+    "produce 1 KiB": "takes more large records a second",
+    "consume one-record batches": "reads faster",
+    "consume 100 B": "reads faster",
+    "consume 1 KiB": "reads faster",
+    "leader killed": "replaces a killed leader sooner",
+    "leader silent": "replaces a frozen leader sooner",
+}
+"""What it means to win a row of the comparison, for a reader who has not seen that."""
 
 
 def summary(page: str) -> str:
@@ -58,9 +70,11 @@ def _other_leads(bests: dict[str, dict[str, str]]) -> str:
         winners = [system for system, cell in row.items() if "**" in cell]
         for system in winners:
             if _OURS not in winners and not (name in PEER_ROWS and system in _SYSTEMS):
-                leads.setdefault(system, []).append(f"*{name}*")
-    clauses = [f"{system} leads in {', '.join(names)}" for system, names in leads.items()]
-    return f"In the full comparison, {'; '.join(clauses)}.\n" if clauses else ""
+                leads.setdefault(system, []).append(ADVANTAGES[name])
+    if not leads:
+        return ""
+    sentences = [f"{system} {' and '.join(dict.fromkeys(each))}." for system, each in leads.items()]
+    return f"Other systems also win some tests that this table omits. {' '.join(sentences)}\n"
 
 
 def _event_store(busy: str) -> str:

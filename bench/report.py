@@ -21,6 +21,8 @@ from quorumlog import __version__
 PAGE: Final = Path("docs/benchmarks.md")
 _PAGES_OF_DETAILS: Final = {
     "peers": "bench/peers/RESULTS.md",
+    "mixed": "bench/mixed/RESULTS.md",
+    "overload": "bench/overload/RESULTS.md",
     "capacity": "docs/operations/capacity.md",
 }
 

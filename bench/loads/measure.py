@@ -1,9 +1,12 @@
-"""Puts loads on one system after the other. What fails is noted, and the rest goes on."""
+"""Puts each load on all systems before the next, so that a slow period hits them alike.
+
+What fails is noted, and the rest goes on.
+"""
 
 import asyncio
 import contextlib
-import shutil
-from collections.abc import Sequence
+import tempfile
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,7 +19,8 @@ from bench.loads.steady import SteadyLoad
 from bench.loads.systems import JETSTREAM, KAFKA, KAFKA_DEFAULT, NATIVE, PORT, Nodes, System
 from bench.loads.tools import ToolLoad, Tools
 from bench.peers import kafka
-from bench.peers.system import package_version
+from bench.peers.processes import server_pids
+from bench.peers.system import client_version
 from bench.report import Report, error_text, say
 from bench.slow_disk import SlowDisk
 
@@ -30,8 +34,8 @@ _SYSTEMS_OF: Final[dict[Load, Sequence[System]]] = {
     steady.LOW_RATE: (NATIVE, JETSTREAM),
     steady.ONE_PARTITION: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
     steady.MANY_PARTITIONS: (NATIVE, PORT, KAFKA_DEFAULT, KAFKA, JETSTREAM),
-    # A load that Kafka may not carry is its last one, so that no other one meets the backlog.
-    steady.HIGH_RATE: (NATIVE, KAFKA_DEFAULT, KAFKA, JETSTREAM),
+    # Kafka may not carry this load. So it comes last, and no other run meets its backlog.
+    steady.HIGH_RATE: (NATIVE, JETSTREAM, KAFKA_DEFAULT, KAFKA),
     steady.SLOW_DISK: (NATIVE,),
     steady.MOST_PARTITIONS: (NATIVE,),
 }
@@ -52,11 +56,7 @@ def measure(
     """Add a result for each cell."""
     with contextlib.closing(Tools()) as running_tools:
         measurer = _Measurer(directory.absolute(), results, running_tools, warm_up_s)
-        for cell in cells:
-            if not cell[0].needs_warm_up:
-                measurer.on_new_nodes([cell])
-        if warmed := [cell for cell in cells if cell[0].needs_warm_up]:
-            measurer.on_new_nodes(warmed)
+        asyncio.run(measurer.measure(cells))
 
 
 def _scaled(load: Load, scale: Scale) -> Load:
@@ -75,51 +75,55 @@ class _Measurer:
     def __init__(
         self, directory: Path, results: Results, running_tools: Tools, warm_up_s: float
     ) -> None:
-        self._directory = directory / "nodes"
+        self._directory = directory
         self._results = results
         self._tools = running_tools
         self._warm_up_s = warm_up_s
+        self._warm: Nodes | None = None
+        """The nodes that need a warm-up. They are idle while other systems have their turn."""
+        self._running = contextlib.AsyncExitStack()
 
-    def on_new_nodes(self, cells: Sequence[Cell]) -> None:
-        """The systems of ``cells`` have the same nodes."""
-        system, waiting = cells[0][0], list(cells)
+    async def measure(self, cells: Sequence[Cell]) -> None:
+        async with self._running:
+            for number, (system, load) in enumerate(cells):
+                if not any(later.needs_warm_up for later, _ in cells[number:]):
+                    await self._running.aclose()
+                try:
+                    result = await self._measure(system, load)
+                except Exception as error:  # each client has errors of its own
+                    result = Result(system.name, load.name, problem=error_text(error))
+                self._results.add(result)
+                say(f"{result.system}, {result.load}: {tables.line_of(result)}")
 
-        async def start_and_measure() -> None:
-            version = system.version()
-            disk = None
-            if any(_needs_slow_disk(load) for _, load in cells):
-                disk = SlowDisk(self._directory, steady.SYNC_DELAY_S, steady.SYNCS_PER_S)
-            async with system.run(self._directory, disk.launcher if disk else ()) as nodes:
-                if system.needs_warm_up:
-                    say(f"{system.title}: warming up for {self._warm_up_s:.0f} s")
-                    await steady.warm_up(nodes, system.protocol, self._warm_up_s)
-                while waiting:
-                    self._add(await self._measure(*waiting[0], version, nodes, disk))
-                    del waiting[0]
-
-        self._directory.mkdir()
-        try:
-            asyncio.run(start_and_measure())
-        except Exception as error:  # each client has errors of its own, and other systems follow
-            for each, load in waiting:
-                self._add(Result(each.name, load.name, problem=error_text(error)))
-        finally:
-            shutil.rmtree(self._directory)
-
-    async def _measure(
-        self, system: System, load: Load, version: str, nodes: Nodes, disk: SlowDisk | None
-    ) -> Result:
-        result = partial(Result, system.name, load.name, version)
-        try:
+    async def _measure(self, system: System, load: Load) -> Result:
+        result = partial(Result, system.name, load.name, system.version())
+        disk = None
+        if _needs_slow_disk(load):
+            disk = SlowDisk(self._directory, steady.SYNC_DELAY_S, steady.SYNCS_PER_S)
+        started = (
+            self._warm_nodes(system) if system.needs_warm_up else self._new_nodes(system, disk)
+        )
+        async with started as nodes:
             if isinstance(load, ToolLoad):
                 client = f"the tools of Kafka {kafka.version()}"
                 return result(client, tools=await tools.measure(load, nodes, system, self._tools))
-            client = f"{system.protocol.package} {package_version(system.protocol.package)}"
-            slow_disk = disk if load.on_slow_disk else None
-            return result(client, await steady.measure(load, nodes, system, slow_disk))
-        except Exception as error:  # each client has errors of its own, and other loads follow
-            return result(problem=error_text(error))
+            client = client_version(system.protocol.package)
+            return result(client, await steady.measure(load, nodes, system, disk))
 
-    def _add(self, result: Result) -> None:
-        self._results.add(result)
-        say(f"{result.system}, {result.load}: {tables.line_of(result)}")
+    @contextlib.asynccontextmanager
+    async def _new_nodes(self, system: System, disk: SlowDisk | None) -> AsyncIterator[Nodes]:
+        with tempfile.TemporaryDirectory(dir=self._directory) as directory:
+            async with system.run(Path(directory), disk.launcher if disk else ()) as nodes:
+                yield nodes
+
+    @contextlib.asynccontextmanager
+    async def _warm_nodes(self, system: System) -> AsyncIterator[Nodes]:
+        if self._warm is None:
+            self._warm = await self._running.enter_async_context(self._new_nodes(system, None))
+            say(f"{system.title}: warming up for {self._warm_up_s:.0f} s")
+            await steady.warm_up(self._warm, system.protocol, self._warm_up_s)
+        try:
+            yield self._warm
+        finally:
+            self._warm.delete_topic()
+            await steady.settle(server_pids(self._warm.directory))

@@ -34,6 +34,9 @@ class Nodes(abc.ABC):
         Only Kafka gets topics that are not ``on_disk``.
         """
 
+    def delete_topic(self) -> None:  # noqa: B027  # only nodes that get several loads need it
+        """Delete the last topic, whose idle partitions would take CPU time from the next load."""
+
 
 @dataclass(frozen=True)
 class System:
@@ -92,13 +95,15 @@ class _Kafka(Nodes):
         self._last_topic = ""
 
     async def create(self, topic: str, partitions: int, *, on_disk: bool = True) -> list[str]:
-        """Deletes the topic before it: followers would name its partitions in their fetches."""
-        if self._last_topic:
-            self._cluster.delete(self._last_topic)
-            self._last_topic = ""
+        self.delete_topic()
         await self._cluster.create(topic, Variant(KAFKA.title, on_disk), partitions)
         self._last_topic = topic
         return self._cluster.brokers
+
+    def delete_topic(self) -> None:
+        if self._last_topic:
+            self._cluster.delete(self._last_topic)
+            self._last_topic = ""
 
 
 @contextlib.asynccontextmanager

@@ -92,12 +92,15 @@ def _origins(results: Results, loads: Sequence[Load]) -> str:
     """What was measured when and where, and what has failed. Only the terminal shows why."""
     titles = {load.name: load.title for load in loads}
     items = []
+    machines = {it.machine for system in SYSTEMS for it in _measured(results, system, loads)}
     for system in SYSTEMS:
         measured = _measured(results, system, loads)
         by_origin: dict[str, list[Result]] = {}
         for result in measured:
             if not result.problem:
-                origin = f"{result.version}, with {result.client}; {result.machine}"
+                origin = f"{result.version}, with {result.client}"
+                if len(machines) > 1:
+                    origin += f"; {result.machine}"
                 by_origin.setdefault(origin, []).append(result)
         for origin, alike in by_origin.items():
             # Loads are named only if they differ in their origin.
@@ -109,7 +112,8 @@ def _origins(results: Results, loads: Sequence[Load]) -> str:
             for result in measured
             if result.problem
         ]
-    return markdown_list(items)
+    heading = f"{machines.pop()}.\n\n" if len(machines) == 1 else ""
+    return heading + markdown_list(items)
 
 
 def _period(results: Sequence[Result]) -> str:

@@ -17,7 +17,7 @@ from bench.mixed.neighbour import SERVICE, Neighbour, NeighbourProcess, Site
 from bench.mixed.rows import QUIET, SYSTEMS, Row, Source, System
 from bench.mixed.table import Figures, Result, cells_of, report_of
 from bench.peers.processes import disk_read_bytes, pin, server_pids
-from bench.peers.system import package_version
+from bench.peers.system import client_version
 from bench.report import Report, error_text, say
 from bench.slow_disk import SlowReads
 
@@ -53,9 +53,7 @@ async def _measure_system(
     system: System, directory: Path, scale: Scale, disk: SlowReads, result: Result
 ) -> None:
     say(f"{system.title}: starting, and storing the data")
-    version, package = system.version(), system.protocol.package
-    client = "its own client" if package == "quorumlog" else f"{package} {package_version(package)}"
-    result.versions = f"{version}, with {client}"
+    result.versions = f"{system.version()}, with {client_version(system.protocol.package)}"
     async with system.run(directory, scale, disk.launcher) as site:
         for prepare in dict.fromkeys(each.prepare for row in system.rows.values() for each in row):
             await prepare(site)

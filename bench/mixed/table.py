@@ -1,4 +1,4 @@
-"""The figures of the mixed load, and their table."""
+"""The figures of the mixed load, and their tables."""
 
 import datetime
 from collections.abc import Sequence
@@ -49,8 +49,22 @@ def report_of(results: Sequence[Result]) -> Report:
     versions = [f"{result.title}: {result.versions}." for result in results if result.versions]
     problems = [f"{each.title} failed {problem}." for each in results for problem in each.problems]
     heading = f"{machine()}. One run, on {datetime.datetime.now(datetime.UTC):%Y-%m-%d}."
-    text = f"{heading}\n\n{markdown_table(_TITLES, cells)}\n{markdown_list(versions + problems)}"
-    return Report(text, has_failures=bool(problems))
+    overview = markdown_table(
+        ["beside", *(result.title for result in results)],
+        [[row.title, *(_overview(each.rows.get(row)) for each in results)] for row in rows],
+    )
+    return Report(
+        f"{heading}\n\n{overview}\n{markdown_list(versions + problems)}",
+        details=markdown_table(_TITLES, cells),
+        has_failures=bool(problems),
+    )
+
+
+def _overview(figures: Figures | None) -> str:
+    if figures is None:
+        return ""
+    times = _times(figures.to_delivery_s)
+    return f"{times} ({_rates(figures)})" if figures.records_per_s else times
 
 
 def cells_of(result: Result, row: Row) -> list[str]:
@@ -60,7 +74,7 @@ def cells_of(result: Result, row: Row) -> list[str]:
         result.title,
         _latencies(figures.to_acknowledgement_s, quiet.to_acknowledgement_s),
         _latencies(figures.to_delivery_s, quiet.to_delivery_s),
-        "; ".join(f"{three_digits(rate)}/s" for rate in figures.records_per_s),
+        _rates(figures),
         f"{figures.disk_bytes_per_s / 2**20:,.0f} MiB/s",
         "" if figures.leader_changes is None else str(figures.leader_changes),
     ]
@@ -70,5 +84,12 @@ def _latencies(latencies_s: Sequence[float], quiet_s: Sequence[float]) -> str:
     """Both percentiles are multiples of the quiet p50."""
     shown_s = [percentile(latencies_s, percent) for percent in (50, 99)]
     ratios = "; ".join(f"{each / percentile(quiet_s, 50):,.1f}" for each in shown_s)
-    times = "; ".join(three_digits(1000 * each) for each in shown_s)
-    return f"{ratios} x ({times} ms)"
+    return f"{ratios} x ({_times(latencies_s)})"
+
+
+def _times(latencies_s: Sequence[float]) -> str:
+    return "; ".join(three_digits(1000 * percentile(latencies_s, it)) for it in (50, 99)) + " ms"
+
+
+def _rates(figures: Figures) -> str:
+    return "; ".join(f"{three_digits(rate)}/s" for rate in figures.records_per_s)

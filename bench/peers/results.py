@@ -43,12 +43,6 @@ class Comparison:
     def has_failures(self) -> bool:
         return any(STILL_FASTER not in problem for problem in self.problems)
 
-    def forget(self, system: str) -> None:
-        self.versions.pop(system, None)
-        self.problems = [it for it in self.problems if not it.startswith(system)]
-        self.figures = {key: it for key, it in self.figures.items() if key.system != system}
-        self.chosen = {key: it for key, it in self.chosen.items() if key.system != system}
-
     def save(self, path: Path) -> None:
         content = dict(vars(self))
         for name in ("figures", "chosen"):

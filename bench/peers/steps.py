@@ -91,6 +91,9 @@ class Ledger:
 class Step(abc.ABC):
     """One kind of work in one way."""
 
+    writes = True
+    """If so, it needs a topic of its own."""
+
     def __init__(self, columns: Sequence[Column], topic: str, name: str) -> None:
         self.columns = columns
         self.topic = topic
@@ -135,6 +138,8 @@ class _Produce(Step):
 
 class _Consume(Step):
     """Reads the same records again until the time is over. A shorter run reads fewer of them."""
+
+    writes = False
 
     def __init__(self, stock: Stock, name: str, way: Bulk) -> None:
         super().__init__([stock.column], stock.topic, name)
@@ -183,7 +188,7 @@ def writers_of(client: Client, prefix: str, ledger: Ledger) -> Iterator[list[Ste
 
 
 def readers_of(client: Client, stocks: Sequence[Stock]) -> Iterator[list[Step]]:
-    """As :func:`writers_of`. ``stocks`` are those that the cluster has."""
+    """As :func:`writers_of`."""
     for stock in stocks:
         ways = client.read if stock is LARGE_STOCK else client.read_each
         yield [_Consume(stock, *way) for way in ways.items()]

@@ -137,7 +137,6 @@ class System:
     version: Callable[[], str]
     """Of the servers. Raises Missing."""
     clusters: Sequence[tuple[Run, Sequence[Variant]]]
-    """Variants without fsync come last: the kernel writes their data later, at a cost to others."""
     failover: Run
     """The cluster whose leader is killed, or falls silent."""
     notes: Sequence[str] = ()
@@ -177,6 +176,11 @@ def package_version(package: str) -> str:
         raise Missing(
             f"the Python package {package} is not installed: pip install --group bench"
         ) from None
+
+
+def client_version(package: str) -> str:
+    """For the words "with ..." after the name of a system."""
+    return "its own client" if package == "quorumlog" else f"{package} {package_version(package)}"
 
 
 async def repeat_until_done(

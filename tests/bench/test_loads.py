@@ -3,7 +3,8 @@
 import contextlib
 import sys
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from functools import partial
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -176,9 +177,11 @@ def results(tmp_path):
 
 
 def test_the_page_says_what_was_measured_when(results):
-    assert tables.reports(results)["steady"].text.splitlines()[-3:] == [
-        "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01.",
-        "- Kafka: 1.0, with client 2.0; a machine; 2026-01-01.",
+    assert tables.reports(results)["steady"].text.splitlines()[-5:] == [
+        "a machine.",
+        "",
+        "- quorumlog: 1.0, with client 2.0; 2026-01-01.",
+        "- Kafka: 1.0, with client 2.0; 2026-01-01.",
         "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01.",
     ]
     results.add(replace(results.get(NATIVE.name, steady.HIGH_RATE.name), version="1.1"))
@@ -230,6 +233,28 @@ def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results)
         "ServerFailed: no native-200x100",
     ]
     assert saved.get(NATIVE.name, steady.ONE_PARTITION.name).steady == carried(4, 30, cores=0.5)
+
+
+def test_warm_nodes_start_once_take_turns_with_the_others_and_stop_after_their_last_load(
+    tmp_path, results, monkeypatch
+):
+    events = []
+
+    @contextlib.asynccontextmanager
+    async def run(name, directory, launcher):
+        events.append(f"start {name}")
+        yield Mock(directory=directory)
+        events.append(f"stop {name}")
+
+    monkeypatch.setattr(steady, "measure", AsyncMock(return_value=carried(1, 2)))
+    monkeypatch.setattr(steady, "warm_up", AsyncMock())
+    monkeypatch.setattr(steady, "settle", AsyncMock())
+    warm = replace(NATIVE, name="warm", run=partial(run, "warm"), needs_warm_up=True)
+    new = replace(NATIVE, run=partial(run, "new"))
+    cells = [(it, load) for load in (steady.LOW_RATE, steady.HIGH_RATE) for it in (warm, new)]
+    measure(cells, tmp_path, results)
+    assert [(call.args[2], call.args[0]) for call in steady.measure.await_args_list] == cells
+    assert events == ["start warm", "start new", "stop new", "stop warm", "start new", "stop new"]
 
 
 @pytest.mark.slow

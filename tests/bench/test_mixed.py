@@ -61,7 +61,8 @@ def test_each_latency_is_a_multiple_of_its_own_quiet_median():
     quiet = Figures([0.002, 0.002, 0.005], [0.004], [], 0)
     beside = Figures([0.003, 0.003, 0.02], [0.008], [1500, 20], 2**21, leader_changes=3)
     report = report_of([Result("a", rows={QUIET: quiet, Row("two", "two others"): beside})])
-    assert list(first_table(report.text)[1].values()) == [
+    assert first_table(report.text)[1]["a"] == "8.00; 8.00 ms (1,500/s; 20.0/s)"
+    assert list(first_table(report.details)[1].values()) == [
         *("two others", "a", "1.5; 10.0 x (3.00; 20.0 ms)", "2.0; 2.0 x (8.00; 8.00 ms)"),
         *("1,500/s; 20.0/s", "2 MiB/s", "3"),
     ]
@@ -95,7 +96,7 @@ def test_each_neighbour_of_quorumlog_is_measured(tmp_path, monkeypatch, name, na
     cpus = os.sched_getaffinity(0)
     report = measure_mixed(tmp_path, TINY, [system])
     assert not report.has_failures, report.text
-    _, *rows = first_table(report.text)
+    _, *rows = first_table(report.details)
     assert [row["beside"] for row in rows] == [row.title for row in system.rows]
     assert len(rows) == len(names.split())
     assert all(row["neighbour's records"] and row["leader changes"] for row in rows)

@@ -33,5 +33,8 @@ def test_every_kind_of_call_gets_its_curve(tmp_path, port):
     kinds = [kind for kind in KINDS if kind.port == port]
     results = measure(tmp_path, Plan(kinds, clients=[2], multiples=[1, 2], offer_s=0.01))
     assert results.failures == []
-    curves = first_table(report_of(results, QUICK).text)
+    report = report_of(results, QUICK)
+    [overview] = first_table(report.text)
+    assert (overview["client"], overview["cases"]) == (port, str(len(kinds)))
+    curves = first_table(report.details)
     assert [row["completed"] for row in curves] == [kind.name for kind in kinds]

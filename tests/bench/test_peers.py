@@ -36,6 +36,7 @@ RATES = {steps.PRODUCE_EACH, steps.PRODUCE_LARGE, *READS}
 @pytest.fixture(autouse=True)
 def any_disk_will_do(monkeypatch):
     monkeypatch.setattr(steps, "_FREE_BYTES", 0)
+    monkeypatch.setattr(measure.os, "sync", lambda: None)
 
 
 class FakeCluster(Cluster):
@@ -119,6 +120,20 @@ def test_each_figure_has_all_rounds_and_each_round_kills_a_leader(tmp_path):
     assert figures[steps.PRODUCE_EACH] == pytest.approx([1000] * ROUNDS)
     assert cluster.signals == [signal.SIGKILL] * ROUNDS + [signal.SIGSTOP] * ROUNDS
     assert not comparison.has_failures
+
+
+def test_the_systems_alternate_within_each_kind_of_work(tmp_path, monkeypatch):
+    runs = []
+    monkeypatch.setattr(Comparison, "add", lambda _, it, column, figure: runs.append((column, it)))
+    compared(tmp_path, system_of("a", FakeCluster()), system_of("b", FakeCluster()))
+    orders = {
+        column: "".join(variant.system for _, variant in adjacent)
+        for column, adjacent in itertools.groupby(
+            (run for run in runs if run[0] is not steps.SINGLE_P99), key=lambda run: run[0]
+        )
+    }
+    assert {orders[column] for column in (steps.SINGLE_P50, *RATES)} == {"abbaab"}
+    assert orders[steps.OUTAGE] == orders[steps.SILENCE] == "ababab"
 
 
 async def test_a_reader_gets_its_whole_stock_again_until_the_time_is_over():
@@ -345,7 +360,7 @@ def check_readme(root):
             shown = quoted[readme.PEER_ROWS[row], title]
             assert shown.partition(" (")[0] == cell.replace("**", "").partition(" (")[0]
         elif "**" in cell and "**" not in bests[row, "quorumlog"]:
-            assert row in summary, f"the README does not say that {system} leads in {row}"
+            assert readme.ADVANTAGES[row] in summary, f"{system} leads in {row}"
 
 
 def test_the_readme_quotes_the_best_figure_of_each_peer_also_where_it_leads():
@@ -379,7 +394,7 @@ def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comp
     comparison.figures[Variant("quorumlog")][steps.SINGLE_P99] = [200] * 3
     comparison.figures[Variant("Kafka")][steps.SINGLE_P99] = [100] * 3
     publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
-    assert "Kafka leads in *one record, p99*, " in (pages / "README.md").read_text()
+    assert "Kafka has fewer slow writes and " in (pages / "README.md").read_text()
 
 
 def test_the_readme_has_etcd_where_it_leads(pages, comparison):
@@ -387,23 +402,18 @@ def test_the_readme_has_etcd_where_it_leads(pages, comparison):
     comparison.figures[Variant("etcd")] = {steps.OUTAGE: [0.3] * 3}
     publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
     check_readme(pages)
-    assert "etcd leads in *leader killed*." in (pages / "README.md").read_text()
+    assert "etcd replaces a killed leader sooner." in (pages / "README.md").read_text()
 
 
-def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
-    pages, comparison, monkeypatch
-):
+def test_the_command_publishes_saved_figures(pages, comparison, monkeypatch):
     monkeypatch.chdir(pages)
-    monkeypatch.setattr(command, "SYSTEMS", [system_of("Kafka", FakeCluster())])
-    monkeypatch.setattr(command, "FULL", SCALE)
+    monkeypatch.setattr(sys, "argv", ["peers"])
     command.RESULTS.parent.mkdir()
     comparison.save(command.RESULTS)
-    for arguments, kafka in (([], "52,000/s (Java;"), (["--again", "Kafka"], "1,000/s |")):
-        monkeypatch.setattr(sys, "argv", ["peers", *arguments])
-        command.main()
-        page = section_of(pages / "docs/benchmarks.md", "peers")
-        assert f"| produce 1 KiB | **83,100/s** | {kafka}" in page
-        check_readme(pages)
+    command.main()
+    page = section_of(pages / "docs/benchmarks.md", "peers")
+    assert "| produce 1 KiB | **83,100/s** | 52,000/s (Java;" in page
+    check_readme(pages)
 
 
 def test_the_rate_of_nats_bench_is_read_from_its_summary():
