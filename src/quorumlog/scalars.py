@@ -10,6 +10,7 @@ from dataclasses import fields
 from datetime import UTC, date, datetime, timedelta
 from math import isnan
 from operator import index
+from threading import TIMEOUT_MAX
 from typing import Any, Final
 
 from quorumlog.errors import InvalidArgument
@@ -89,6 +90,13 @@ def convert_fields(settings: Any) -> None:
     """
     for field in fields(settings):
         object.__setattr__(settings, field.name, argument(getattr(settings, field.name)))
+
+
+def thread_timeout(timeout_s: float | None) -> float | None:
+    """Return the argument ``timeout_s`` for a wait of a thread. Unlike asyncio, locks refuse a
+    timeout such as ``math.inf``, so that becomes None."""
+    timeout_s = argument(timeout_s)
+    return None if timeout_s is None or timeout_s >= TIMEOUT_MAX else timeout_s
 
 
 def whole(name: str, number: object) -> int:

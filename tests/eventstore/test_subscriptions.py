@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
-from threading import Thread
+from threading import Thread, Timer
 from typing import Any
 
 import pytest
@@ -292,3 +292,24 @@ def test_the_history_of_a_stream_with_large_events_comes_in_parts(store: Any) ->
     subscription = store.subscribe(stream="a")
     assert [len(subscription.next_batch()) for _ in range(2)] == [5, 1]
     assert len(store.load("a")) == 6
+
+
+@pytest.mark.parametrize("stream", [None, "a"])
+@pytest.mark.parametrize("timeout_s", [0, -1])
+def test_a_deadline_that_has_passed_is_a_timeout(
+    store: Any, stream: str | None, timeout_s: float
+) -> None:
+    with store.subscribe(stream=stream) as subscription:
+        assert shown(subscription.next_batch()) == [(0,)]
+        with pytest.raises(TimedOut):
+            subscription.next_batch(timeout_s)
+
+
+@pytest.mark.parametrize("stream", [None, "a"])
+def test_a_timeout_can_be_infinite(store: Any, stream: str | None) -> None:
+    with store.subscribe(stream=stream) as subscription:
+        assert shown(subscription.next_batch()) == [(0,)]
+        Timer(0.05, subscription.stop).start()
+        assert not subscription.next_batch(float("inf"))
+    store.append("a", noted(1))
+    assert store.wait_for(stream=stream, timeout_s=float("inf")).data == 1

@@ -43,7 +43,7 @@ from quorumlog.log.key_index.reading import EncodedRecords, read_entries, record
 from quorumlog.log.key_index.search import Hits, Search, Searcher, plan
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
-from quorumlog.scalars import argument
+from quorumlog.scalars import thread_timeout
 from quorumlog.types import Index, Offset, VersionedRecord
 
 _FIRST_BYTES: Final = 4096
@@ -297,7 +297,7 @@ class RecordReader(BaseReader):
         """
         try:
             self._is_waiting = wait
-            return self._read(wait, argument(timeout_s))
+            return self._read(wait, thread_timeout(timeout_s))
         finally:
             self._is_waiting = False
 

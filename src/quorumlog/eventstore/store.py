@@ -71,7 +71,7 @@ from quorumlog.eventstore.translation import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
 from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, thread_timeout
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
 if TYPE_CHECKING:
@@ -234,7 +234,8 @@ class EventStore:
         with self.subscribe(
             start, stream=stream, types=types, prefix=prefix, correlation_id=correlation_id
         ) as subscription:
-            timer = None if timeout_s is None else Timer(argument(timeout_s), subscription.stop)
+            timeout_s = thread_timeout(timeout_s)
+            timer = None if timeout_s is None else Timer(timeout_s, subscription.stop)
             if timer is not None:
                 timer.daemon = True
                 timer.start()

@@ -1,4 +1,9 @@
-"""The subscriptions of :class:`quorumlog.EventStore` and :class:`quorumlog.AsyncEventStore`."""
+"""The subscriptions of :class:`quorumlog.EventStore` and :class:`quorumlog.AsyncEventStore`.
+
+Both keep their state and its rules in ``inbox.py``. Neither is generated from the other, because
+the rest differs: a thread opens its reader at once, wakes it to stop, and rewinds it after a
+signal. A task opens its reader later, and cancels the read, which then has read nothing.
+"""
 
 import asyncio
 import threading
@@ -29,7 +34,7 @@ class Subscription:
     Iterate over it, or pass a handler to ``work``, whose position never passes an unfinished event.
     One thread at a time may read, and any thread may call ``stop``.
 
-    The iteration ends after ``stop``, or when the store is closed.
+    The iteration ends after ``stop``, at the end of a ``with`` block, or when the store is closed.
     """
 
     def __init__(
@@ -175,7 +180,7 @@ class AsyncSubscription:
 
     It begins with ``async with`` or with the first item. The iteration ends after ``stop``, or when
     the store is closed. A task that is cancelled while it waits for an item loses none: the
-    iteration can continue.
+    iteration can continue. It can also continue after the ``async with`` block.
     """
 
     def __init__(

@@ -413,7 +413,7 @@ class TopicReader:
     ) -> Sequence[VersionedRecord]:
         wait_s = 0.0
         if wait:
-            wait_s = inf if timeout_s is None else timeout_s
+            wait_s = inf if timeout_s is None else max(timeout_s, 0.0)
         read = self._read_selected if wait and self._selectors else self._read
         reading = asyncio.ensure_future(read(self._place, wait_s))
         closing = asyncio.ensure_future(self._closed.wait())
