@@ -14,6 +14,9 @@ in one of two ways:
 The methods in ``ITERATION`` are always translated, because a thread takes records from the cursor
 without the event loop.
 
+A copy is one class, and not a generated base with a subclass, because its generated and its written
+methods call each other. The base would need a stub for each written method that it calls.
+
 With ``--check``, the tool changes nothing, and fails if a file is out of date. It only reads
 source, so it also works while the generated code cannot be imported.
 """
@@ -117,11 +120,13 @@ TRANSLATED: Final = (
         "client.events.topic_store.AsyncTopicEventStore",
     ),
     Twin("eventstore.store.EventStore", "eventstore.aio.AsyncEventStore"),
+    Twin("projections.runner.ProjectionRunner", "projections.aio.AsyncProjectionRunner"),
 )
 DOCSTRINGS_ONLY: Final = (
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
     Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
+    Twin("embedded.aio.AsyncLog", "embedded.log.EmbeddedLog"),
 )
 """All their methods are written by hand, and only the docstrings are copied."""
 
@@ -169,6 +174,7 @@ ASYNCIO_PARAMETER: Final = "cancel_on_loss"
 
 LEFT_OUT: Final = {
     "Leadership": "on_loss",
+    "ProjectionRunner": "_close_unopened _ended _start_task _to_thread",
     "SyncProducer": "buffered_bytes",
     "SyncQueue": "take",
     "TopicEventStore": "_prepare",
@@ -176,7 +182,15 @@ LEFT_OUT: Final = {
 """Methods of the original that only code in the event loop uses."""
 
 DIFFERENT: Final = {
+    "AsyncLog.append",
+    "AsyncLog.backup",
+    "AsyncLog.close",
     "Election.run",
+    "ProjectionRunner.catch_up",
+    "ProjectionRunner.run",
+    "ProjectionRunner.start",
+    "ProjectionRunner.stop",
+    "ProjectionRunner.wait_for",
     "SyncGroupConsumer.close",
     "SyncGroupConsumer.work",
     "SyncProducer.abort",

@@ -132,6 +132,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     The guarantees are those of :class:`quorumlog.EmbeddedLog`. A cancelled append may still append
     its record.
 
+    Any number of tasks may follow the log. Each holds about 1 MiB of batches.
+
     Use the log in the event loop in which it was opened. In another one, appends, reads with
     ``follow`` and ``close`` raise WrongContext and change nothing. When the first loop is closed,
     ``close`` works in any other.
@@ -240,10 +242,15 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def append_batch(
         self, records: Iterable[RecordLike | ValueItem[V]], expected_end: int | None = None
     ) -> Offset:
-        """Append ``records`` as one atomic batch, and return the offset of the first. Otherwise as
+        """Append ``records`` as one atomic batch, and return the offset of the first. Errors as
         ``append``.
 
         Prefer it to a loop over ``append``, which by default flushes for each record.
+
+        After a crash, the log contains all of them or none.
+
+        Raises:
+            InvalidArgument: also if there are no records, or more than 4 MiB of them.
         """
         self._check_open()
         body, count = self._log._drafter.joined(self._encoded(records))
@@ -256,7 +263,25 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         expected: Conditions | None = None,
         expected_end: int | None = None,
     ) -> Appended:
-        """See :meth:`quorumlog.EmbeddedLog.append_keyed`."""
+        """Append ``records`` as one atomic batch if all conditions are met. Needs ``key_index``.
+
+        Choose it for a condition on the versions of keys, or for record ids that make a retry safe.
+        Records that only have keys need just ``append`` or ``append_batch``.
+
+        The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
+        id in its header ``quorumlog-id``. If the log has the records with these ids already,
+        nothing is appended, and the result is that of the first call, whatever the conditions are.
+
+        Args:
+            expected: for any keys, also of other records: the version of the newest record, or
+                ``quorumlog.ABSENT`` or ``quorumlog.PRESENT``.
+            expected_end: as for ``append``.
+
+        Raises:
+            ConditionFailed: lists all conditions that are not met. Nothing was appended.
+            RecordIdReused: the log has another record with the id of a new one.
+            WrongExpectedOffset, InvalidArgument, DiskFull, LogFenced, Closed: see ``append``.
+        """
         self._log._require_keyed()
         conditions = checked_versions(expected)
         body, count = self._log._drafter.joined(self._encoded(records))
@@ -281,27 +306,48 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         return await self._run_read(partial(self._log._tail, key, count))
 
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
-        """See :meth:`quorumlog.EmbeddedLog.newest`."""
+        """The newest record of ``key``, or None. Needs ``key_index``."""
         record: VersionedRecord[Any] | None = await self._run_read(partial(self._log.newest, key))
         return record if record is None or self._coder is None else self._coder.decode(record)
 
     def read_key(
         self, key: bytes | str, start_version: int | None = None, *, reverse: bool = False
     ) -> AsyncIterator[VersionedRecord[V]]:
-        """See :meth:`quorumlog.EmbeddedLog.read_key`."""
+        """The records of ``key`` in the order of their versions. Needs ``key_index``. Choose it for
+        the history of one key, and ``newest`` for only its last record.
+
+        Records before the newest tombstone of the key are not returned. Versions are missing where
+        compaction removed records.
+
+        Args:
+            start_version: the first version to return. None: the oldest, or with ``reverse`` the
+                newest.
+            reverse: return the newest record first.
+        """
         records = self._log.read_key(key, start_version, reverse=reverse)
         return self._decoded(self._read_pages(records))
 
     async def version_at(self, key: bytes | str, offset: int) -> int:
-        """See :meth:`quorumlog.EmbeddedLog.version_at`."""
+        """The version of the first record of ``key`` that is not before ``offset``. If there is
+        none, the version that the next record gets. Needs ``key_index``.
+        """
         return await self._run_read(partial(self._log.version_at, key, offset))
 
     def list_keys(self, prefix: bytes | str = b"") -> AsyncIterator[bytes]:
-        """See :meth:`quorumlog.EmbeddedLog.list_keys`."""
+        """The keys that begin with ``prefix``, sorted. Without those whose newest record is a
+        tombstone. Needs ``key_index``.
+        """
         return self._read_pages(self._log.list_keys(prefix))
 
     async def truncate_key(self, key: bytes | str, before_version: int) -> None:
-        """See :meth:`quorumlog.EmbeddedLog.truncate_key`."""
+        """Delete the records of ``key`` before ``before_version``, durably. Needs ``key_index``.
+
+        They cannot be read by key any more. ``read`` still returns them. The newest record of the
+        key always remains.
+
+        Raises:
+            DiskFull, LogFenced, Closed: see ``append``.
+        """
         self._check_open()
         await self._executors.flush.run(partial(self._log.truncate_key, key, before_version))
 
@@ -317,13 +363,35 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         key: bytes | str | None = None,
         contains: bytes | str | None = None,
     ) -> AsyncLogRead[V]:
-        """Read records with ``async for``. Arguments and errors are those of
-        :meth:`quorumlog.EmbeddedLog.read`; an invalid range raises at once.
+        """Read the records ``[start, end)`` in order, at least up to the end of the log at the time
+        of the call.
 
         This is the usual way to read. For one key of a log with ``key_index``, prefer ``read_key``
         or ``newest``, which need no scan.
 
-        Any number of tasks may follow the log. Each holds about 1 MiB of batches.
+        Offsets are missing where compaction removed records. If a segment is deleted or compacted
+        during the read, the reader can finish that segment.
+
+        Args:
+            start: the first offset to read, ``earliest``, ``latest``, or a datetime with a time
+                zone. None: the start of the log.
+            end: the offset to stop before. It may be greater than the end of the log. None: the end
+                of the log.
+            follow: wait for new records. The read ends at ``end``, or when the log is closed.
+            reverse: return the newest record first.
+            since, before: return only records whose event time is at or after ``since``, and before
+                ``before``: a datetime with a time zone, or milliseconds since 1970.
+            key: return only records with this key.
+            contains: return only records whose stored value contains these bytes or this text.
+
+        Raises:
+            OffsetOutOfRange: ``start`` is neither an offset of the log nor its end; raised by the
+                call itself. Or the next records were deleted during the read.
+            InvalidArgument: both ``follow`` and ``reverse`` are set, or an offset is not a whole
+                number.
+            LogFenced: also while the read waits for new records.
+            Corrupt: the stored data is damaged.
+            UndecodableValue: the codec fails. The iterator continues with the next record.
         """
         self._check_open()
         wanted = ReadFilter.of(since, before, key, contains)
@@ -361,7 +429,11 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     def read_versioned(
         self, start: Start | None = None, *, end: int | None = None, follow: bool = False
     ) -> AsyncIterator[VersionedRecord[V]]:
-        """See :meth:`quorumlog.EmbeddedLog.read_versioned`."""
+        """As ``read``, with the version of each record. Needs ``key_index``. Prefer ``read``,
+        unless you need the versions, as for the conditions of ``append_keyed``.
+
+        The version is -1 if the record has no key, or was appended before the log had an index.
+        """
         self._log._require_keyed()
         return self._read_from(start, partial(self._versioned_records, end, follow))
 
@@ -383,23 +455,44 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         return self._reader(chunks, begin)
 
     async def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
-        """See :meth:`quorumlog.EmbeddedLog.offset_for_time`."""
+        """The offset of the first record with a timestamp of at least ``timestamp_ms``
+        (milliseconds, or a datetime), or ``end_offset``.
+        """
         self._check_open()
         time_ms = time_in_ms(timestamp_ms)
         return await self._executors.read.run(lambda: self._log.offset_for_time(time_ms))
 
     async def flush(self) -> None:
-        """See :meth:`quorumlog.EmbeddedLog.flush`."""
+        """Return when all earlier appends are durable. With ``fsync=always`` they already are.
+
+        With ``never`` and ``interval`` this calls fdatasync.
+
+        Raises:
+            DiskFull, LogFenced, Closed
+        """
         self._check_open()
         await self._executors.flush.run(self._log.flush)
 
     async def delete_before(self, offset: int) -> int:
-        """See :meth:`quorumlog.EmbeddedLog.delete_before`."""
+        """Delete all records before ``offset``, durably, and return the number of removed segments.
+
+        The records cannot be read any more, but only whole segments free disk space. If ``offset``
+        is not greater than ``start_offset``, no record is deleted.
+
+        Raises:
+            OffsetOutOfRange: ``offset`` is greater than ``end_offset``.
+            StorageError: a file cannot be removed. The next call continues.
+            DiskFull, LogFenced, Closed
+        """
         self._check_open()
         return await self._executors.maintenance.run(lambda: self._log.delete_before(offset))
 
     async def housekeep(self) -> MaintenanceReport:
-        """See :meth:`quorumlog.EmbeddedLog.housekeep`."""
+        """Apply ``retention`` and ``compaction`` now, and return when they are done.
+
+        Raises:
+            LogFenced, Closed: all other errors are in the report.
+        """
         self._check_open()
         return await self._executors.maintenance.run(self._log.housekeep)
 

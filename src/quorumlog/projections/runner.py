@@ -5,17 +5,17 @@ The runner reads the events of the store, and passes them to the *projection loo
 runner subscribes again from the position that the database has.
 """
 
-from contextlib import suppress
-from threading import Thread, current_thread
+from contextlib import AbstractContextManager, nullcontext, suppress
+from threading import RLock, Thread, current_thread
 from types import TracebackType
 
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subscription import Subscription
 from quorumlog.projections.projection_loop import OUTAGE_ERRORS, Reopen
-from quorumlog.projections.runner_base import Applied, RunnerBase
+from quorumlog.projections.runner_base import Applied, RunnerBase, stopped
 from quorumlog.projections.session import Session
-from quorumlog.scalars import argument
+from quorumlog.scalars import thread_timeout
 
 
 class ProjectionRunner(RunnerBase[EventStore]):
@@ -30,6 +30,9 @@ class ProjectionRunner(RunnerBase[EventStore]):
 
     _subscription: Subscription | None = None
     _thread: Thread | None = None
+    _running: AbstractContextManager[object] = nullcontext()
+    """A lock that the runner holds until it ends. It is reentrant, so that ``stop`` does not wait
+    in a handler, or in a signal handler of the runner's own thread."""
 
     def start(self) -> None:
         """Run in a thread. Returns when the database is open.
@@ -77,6 +80,9 @@ class ProjectionRunner(RunnerBase[EventStore]):
             self._subscription.stop()
         if self._thread not in (None, current_thread()):
             self._thread.join()
+        elif not self._affinity.was_forked:
+            with self._running:
+                pass
 
     def wait_for(self, events: Applied, *, timeout_s: float | None = None) -> None:
         """Wait until the read model contains ``events``, or they were set aside.
@@ -90,17 +96,39 @@ class ProjectionRunner(RunnerBase[EventStore]):
             Closed: the runner was stopped, or is not started.
         """
         future = self._when_applied(events)
-        try:
-            future.result(argument(timeout_s))
-        except TimeoutError:
-            if future.done():
-                raise
-            future.cancel()
-            raise self._timeout(events, timeout_s) from None
+        with suppress(TimeoutError):
+            future.result(thread_timeout(timeout_s))
+        self._end_wait(future, events, timeout_s)
 
     async def wait_for_async(self, events: Applied, *, timeout_s: float | None = None) -> None:
         """As :meth:`wait_for`, for tasks."""
         await self._wait_in_task(events, timeout_s)
+
+    # -- the thread of the runner --------------------------------------------------------------
+
+    def _run_in_thread(self) -> None:
+        try:
+            self._run(follow=True)
+        except BaseException as error:
+            self._report(error)
+
+    def _run(self, *, follow: bool) -> None:
+        reason: Exception = stopped()
+        self._running = RLock()
+        with self._running:
+            try:
+                self._project(follow)
+            except Exception as error:
+                reason = error
+                raise
+            finally:
+                self._projection_loop.close(reason)
+
+    def _subscribe(self, session: Session) -> Subscription:
+        self._subscription = self._store.subscribe(session.position or "earliest")
+        return self._subscription
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def __enter__(self) -> "ProjectionRunner":
         self.start()
@@ -114,32 +142,18 @@ class ProjectionRunner(RunnerBase[EventStore]):
     ) -> None:
         self.stop()
 
-    # -- the thread of the runner --------------------------------------------------------------
-
-    def _run_in_thread(self) -> None:
-        try:
-            self._run(follow=True)
-        except BaseException as error:
-            self._report(error)
-
-    def _run(self, *, follow: bool) -> None:
+    def _project(self, follow: bool) -> None:
+        """Apply events, with a new session after each ``Reopen``."""
         projection_loop = self._projection_loop
-        reason: Exception = Closed("this projection runner was stopped: create a new one")
-        try:
-            while (session := projection_loop.open()) is not None:
-                try:
-                    with projection_loop.reading(), suppress(Reopen):
-                        self._check_origin(session)
-                        projection_loop.start(session)
-                        self._apply_events(session, follow)
-                        return
-                except OUTAGE_ERRORS as error:
-                    projection_loop.wait_for_store(error, reopens=True)
-        except Exception as error:
-            reason = error
-            raise
-        finally:
-            projection_loop.close(reason)
+        while (session := projection_loop.open()) is not None:
+            try:
+                with projection_loop.reading(), suppress(Reopen):
+                    self._check_origin(session)
+                    projection_loop.start(session)
+                    self._apply_events(session, follow)
+                    return
+            except OUTAGE_ERRORS as error:
+                projection_loop.wait_for_store(error, reopens=True)
 
     def _check_origin(self, session: Session) -> None:
         """Raise ForeignReadModel if the store does not have the newest event of the read model."""
@@ -167,8 +181,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
         """Return when the runner is stopped or the store is closed. Without ``follow``, also when
         all events are applied."""
         projection_loop = self._projection_loop
-        subscription = self._subscription = self._store.subscribe(session.position or "earliest")
-        with subscription:
+        with self._subscribe(session) as subscription:
             with suppress(Closed):  # which ends the subscription too
                 # The newest event is read in any case, because its position is the one to store.
                 newest = self._store._newest_position(subscription.position)
@@ -181,7 +194,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
                     projection_loop.check_version(session)
                     continue
                 except OUTAGE_ERRORS as error:
-                    # With the same subscription, because `stop` can interrupt only that.
+                    # With the same subscription, because in a thread `stop` interrupts only that.
                     projection_loop.wait_for_store(error)
                     projection_loop.check_version(session)
                     continue

@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from quorumlog.errors import Closed, TimedOut
@@ -22,6 +23,11 @@ Applied = AppendedEvents | Event | int
 _log = get_logger(__name__)
 
 
+def stopped() -> Closed:
+    """Return the error for the callers that wait for a runner which has ended normally."""
+    return Closed("this projection runner was stopped: create a new one")
+
+
 class RunnerBase(Generic[Store]):
     """The arguments, the progress and the waiting of a runner, without its thread or task."""
 
@@ -37,7 +43,9 @@ class RunnerBase(Generic[Store]):
         wait_for_lock: bool = True,
         timeout_s: float | None = None,
     ) -> None:
-        """
+        """Prepare to apply the events of ``store`` to a read model. Start the runner as a context
+        manager or with ``start``, or call ``run`` or ``catch_up``.
+
         Args:
             database: the database of the read model: the path of an SQLite file, a connection to
                 SQLite, PostgreSQL or MySQL (PEP 249), an engine or session of SQLAlchemy, or a
@@ -90,11 +98,18 @@ class RunnerBase(Generic[Store]):
 
     async def _wait_in_task(self, events: Applied, timeout_s: float | None) -> None:
         future = self._when_applied(events)
-        try:
-            async with asyncio.timeout(argument(timeout_s)):
-                await asyncio.wrap_future(future)
-        except TimeoutError:
-            raise self._timeout(events, timeout_s) from None
+        if not future.done():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(argument(timeout_s)):
+                    await asyncio.wrap_future(future)
+        self._end_wait(future, events, timeout_s)
+
+    def _end_wait(self, future: Future[None], events: Applied, timeout_s: float | None) -> None:
+        """Raise TimedOut if ``future`` has no outcome. Otherwise raise its error, if any, which can
+        be a ``TimeoutError`` of the database."""
+        if future.cancel():
+            raise self._timeout(events, timeout_s)
+        future.result()
 
     def _timeout(self, events: Applied, timeout_s: float | None) -> TimedOut:
         progress = self.progress
