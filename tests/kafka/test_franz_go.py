@@ -2,7 +2,9 @@
 
 import os
 import re
+import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -25,7 +27,6 @@ PASSING = [
     "TestConsumeTopicRetrieval",
     "TestConsumeTopicRetrieval_Many",
     "TestDirectPartitionPurge",
-    "TestGroupETL",
     "TestGroupSimple",
     "TestHookPollStart",
     "TestIssue1034",
@@ -68,6 +69,18 @@ LEFT_OUT = {
 """Subtests. Those with range/848 show that the client falls back to a classic group."""
 
 
+@pytest.fixture
+def in_memory(tmp_path):
+    """A directory whose syncs do not wait behind the writes of other tests, where Linux has one.
+
+    The first join of a group creates its table, behind the 200 partitions of a chain. At a second
+    for each sync, that outlasts the 20 s for which the client retries NOT_COORDINATOR.
+    """
+    has_room = os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 2**30
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if has_room else tmp_path) as directory:
+        yield Path(directory, "nodes")
+
+
 def check(cluster, names):
     # The other tests of the program connect to fixed ports, so each is selected by its whole name.
     arguments = ["-test.v", "-test.run", f"^({'|'.join(names)})$", "-test.timeout", "500s"]
@@ -90,14 +103,20 @@ def check(cluster, names):
     assert run.returncode == 0
 
 
-def test_three_nodes_pass():
+def test_three_nodes_pass(in_memory):
     # TestIssue523 fails at any error of a fetch, and others wait only seconds for records.
-    with Cluster(3, kafka="auto", **STEADY_LEADERS) as cluster:
+    with Cluster(3, directory=in_memory, kafka="auto", **STEADY_LEADERS) as cluster:
         check(cluster, PASSING)
 
 
-def test_a_chain_of_transactions_copies_each_record_once():
-    with Cluster(3, kafka="auto") as cluster:
+def test_a_chain_of_groups_copies_each_record_once(in_memory):
+    # Alone, because the tests above have only seconds to create their topics.
+    with Cluster(3, directory=in_memory, kafka="auto", **STEADY_LEADERS) as cluster:
+        check(cluster, ["TestGroupETL"])
+
+
+def test_a_chain_of_transactions_copies_each_record_once(in_memory):
+    with Cluster(3, directory=in_memory, kafka="auto") as cluster:
         check(cluster, ["TestTxnEtl"])
 
 
