@@ -55,6 +55,16 @@ class KeyRing:
 
     Attributes:
         path: the key file that it was loaded from, or an empty string.
+
+    Args:
+        active: name of the key for new segments. Empty: new segments are not encrypted, and the
+            keys are used only for reading.
+        keys: the keys by name, ``KEY_BYTES`` bytes each, all different.
+        random_bytes: returns the given number of unpredictable bytes. Any thread may call it.
+
+    Raises:
+        ConfigError: a name or a key is malformed, two keys are the same, or the active key is
+            missing.
     """
 
     __slots__ = ("_active", "_keys", "_random_bytes", "path")
@@ -65,17 +75,6 @@ class KeyRing:
         keys: Mapping[str, bytes],
         random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """
-        Args:
-            active: name of the key for new segments. Empty: new segments are not encrypted, and the
-                keys are used only for reading.
-            keys: the keys by name, ``KEY_BYTES`` bytes each, all different.
-            random_bytes: returns the given number of unpredictable bytes. Any thread may call it.
-
-        Raises:
-            ConfigError: a name or a key is malformed, two keys are the same, or the active key is
-                missing.
-        """
         if not isinstance(keys, Mapping):
             # The error does not contain the value, because it may be a key.
             raise ConfigError(f"keys must be a dict from name to bytes, not {type(keys).__name__}")

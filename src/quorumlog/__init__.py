@@ -1,16 +1,24 @@
 """quorumlog: a replicated, append-only commit log.
 
-- ``connect`` returns a client of data in memory, in a directory or in a cluster, and
-  ``connect_async`` does so for asyncio.
-- ``open`` opens a log in this process, and ``open_async`` does so for asyncio. ``follow`` reads a
-  log that another process has open.
-- ``open_event_store`` opens an event store in this process, and ``open_event_store_async`` does so
-  for asyncio.
-- ``open_tables`` opens tables and locks in this process, and ``open_tables_async`` does so for
-  asyncio.
-- ``Client`` and ``AsyncClient`` connect to a cluster.
-- ``Node`` runs a node of a cluster in this process.
-- ``Replicated`` replicates a state machine of the program.
+Most programs need only these names:
+
+- ``connect``, ``connect_async``: return a client of data in memory, in a directory or in a cluster.
+- ``Client``: creates topics, and returns producers, consumers, queues, tables and event stores.
+- ``TopicConfig``: the settings of a topic, such as its retention.
+- ``JSON``: the codec that stores values as JSON.
+- ``SyncProducer``: what ``client.producer`` returns. Begin with its ``send``.
+- ``ConsumedRecord``: what ``client.consumer(...).work(handler)`` passes to the handler.
+- ``EventStore``: what ``client.event_store`` returns, for events in streams.
+- ``ABSENT``: the condition that a stream or a key does not exist yet.
+- ``QuorumlogError``: the base class of all errors.
+- ``Conflict``: the condition of a write was not met.
+- ``OutcomeUnknown``: a write may or may not have taken effect.
+
+The classes for asyncio begin with ``Async``, such as ``AsyncClient`` and ``AsyncProducer``.
+
+Without a client, ``open``, ``open_event_store`` and ``open_tables`` work on files that only this
+process writes. ``Node`` runs a node of a cluster in this process, and ``Replicated`` replicates a
+state machine of the program.
 
 Modules are imported when they are first used, so an embedded log does not need gRPC.
 """
@@ -225,14 +233,16 @@ sys.meta_path.append(MovedModules())
 import_module("quorumlog.runtime.program_end")
 
 
-def __getattr__(name: str) -> Any:
-    """Import a name of ``_LAZY``, which has its ``module``, or ``module:name`` if it is renamed."""
-    module, _, name_in_module = _LAZY.get(name, "").partition(":")
-    if not module:
-        raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
-    value = getattr(import_module(module), name_in_module or name)
-    globals()[name] = value  # so Python does not call this function for the name again
-    return value
+if not TYPE_CHECKING:  # so that editors and type checkers report a misspelled name
+
+    def __getattr__(name: str) -> Any:
+        """Import a name of ``_LAZY``, which has its ``module``, or ``module:name`` if renamed."""
+        module, _, name_in_module = _LAZY.get(name, "").partition(":")
+        if not module:
+            raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
+        value = getattr(import_module(module), name_in_module or name)
+        globals()[name] = value  # so Python does not call this function for the name again
+        return value
 
 
 def __dir__() -> list[str]:

@@ -178,7 +178,9 @@ def _from_json(data: bytes) -> Any:
 
 
 JSON: Final[Codec[Any]] = Codec(_to_json, _from_json, verify=False)
-"""Encodes values as JSON in UTF-8: dicts with str keys, lists, str, numbers, True, False, and None
+"""The codec for JSON. Pass ``codec=quorumlog.JSON`` to both the writer and the readers.
+
+It encodes values in UTF-8: dicts with str keys, lists, str, numbers, True, False, and None
 inside of them. Tuples are read back as lists, and the numbers of numpy as those of Python.
 
 Its ``encode`` refuses everything else that would be read back changed, so it needs no ``verify``.

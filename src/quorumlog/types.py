@@ -304,7 +304,12 @@ MAX_VERSION: Final = (1 << 63) - 1
 """No record has a greater version."""
 
 ABSENT: Final = KeyState.ABSENT
+"""The condition that a stream or a key does not exist. Expect it in the write that creates one, as
+in ``store.append(stream, event, expected=ABSENT)``."""
+
 PRESENT: Final = KeyState.PRESENT
+"""The condition that a stream or a key exists, at any version. If the write depends on what you
+have read, expect that version instead."""
 
 
 class KeySpan(NamedTuple):
@@ -428,7 +433,8 @@ class KeyTail(NamedTuple):
 
 
 RecordLike = RecordData | Buffer | tuple[Buffer | str | None, Buffer | None]
-"""A record to write: a ``RecordData``, a value, or ``(key, value)``."""
+"""A record to write: a ``RecordData``, a value, or ``(key, value)``. Use it to annotate the items
+for ``send_many`` or ``append_batch``."""
 
 ValueItem: TypeAlias = RecordData[V] | tuple[Buffer | str | None, V | None] | V
 """Like ``RecordLike``, with a value that a codec encodes."""

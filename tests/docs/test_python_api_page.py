@@ -2,14 +2,17 @@
 
 import re
 
+import quorumlog
 from docs.examples import ROOT
 from tools.python_api import FIRST_NAMES, OVERVIEW, exported, sections, subjects
 
 
-def test_the_reference_begins_with_twenty_public_names():
+def test_the_reference_and_the_package_begin_with_the_same_twelve_names():
     heading, names = next(iter(sections().items()))
-    assert (heading, len(set(names))) == (FIRST_NAMES, 20)
+    assert (heading, len(set(names))) == (FIRST_NAMES, 12)
     assert set(names) <= set(exported())
+    items = " ".join(re.findall(r"^- (.*?):", quorumlog.__doc__, re.MULTILINE))
+    assert [f"quorumlog.{name}" for name in re.findall(r"\w+", items)] == names
 
 
 def test_the_manual_imports_only_packages_that_the_reference_calls_public():

@@ -80,8 +80,8 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         renewer: "Renewer | None",
         request_timeout_s: float,
     ) -> None:
-        """``nodes`` has the connections, and ``recorder`` records the metrics of the client.
-        ``renewer`` renews leases from a second process, so that busy threads do not delay that."""
+        # `nodes` has the connections, and `recorder` records the metrics of the client.
+        # `renewer` renews leases from a second process, so that busy threads do not delay that.
         self._rng = rng
         self._clock = clock
         self._recorder = recorder

@@ -1,6 +1,8 @@
 """An event store: the events of aggregates in streams, with expected versions and subscriptions.
 
-``quorumlog.open_event_store`` and ``quorumlog.open_event_store_async`` open one.
+Get one from ``event_store`` of a client, or without a client from ``quorumlog.open_event_store``.
+Most programs import three names from here: ``EventTypes`` registers their classes, ``NewEvent`` is
+an event to append, and ``Event`` one that was read.
 """
 
 from importlib import import_module

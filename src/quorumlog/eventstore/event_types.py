@@ -104,6 +104,14 @@ class EventTypes(KeepsFormerNames):
 
     A store without registered classes takes and returns plain data, such as dicts. As soon as one
     class is registered, all types have to be. So a misspelt name is an error.
+
+    Args:
+        codec: the name of the codec for new events whose class names none: ``json``,
+            ``msgpack``, or one of ``codecs``.
+        codecs: further codecs by their names. The name is stored with each event.
+
+    Raises:
+        CodecUnavailable: there is no codec of this name.
     """
 
     _former_names = ("encode", "decode", "names_of", "decoder")
@@ -111,15 +119,6 @@ class EventTypes(KeepsFormerNames):
     def __init__(
         self, *, codec: str = "json", codecs: Mapping[str, Codec[Any]] | None = None
     ) -> None:
-        """
-        Args:
-            codec: the name of the codec for new events whose class names none: ``json``,
-                ``msgpack``, or one of ``codecs``.
-            codecs: further codecs by their names. The name is stored with each event.
-
-        Raises:
-            CodecUnavailable: there is no codec of this name.
-        """
         self._codecs: dict[str, Codec[Any]] = {
             "json": EVENT_JSON,
             "msgpack": MSGPACK,

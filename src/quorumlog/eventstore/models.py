@@ -23,10 +23,11 @@ D = TypeVar("D")
 
 Expected = int | KeyState | None
 """The expected version of a stream: that of its newest event, ``ABSENT``, ``PRESENT``, or None for
-any."""
+any. It is the type of ``expected`` in ``store.append``."""
 
 STREAM_DELETED: Final = "quorumlog.stream-deleted"
-"""The type of the event that :meth:`EventStore.delete` appends. It has no data."""
+"""The type of the event that :meth:`EventStore.delete` appends. It has no data. Compare
+``event.type`` with it in a subscription, to remove what you have derived from the stream."""
 
 TYPE: Final = "type"
 CODEC: Final = "codec"

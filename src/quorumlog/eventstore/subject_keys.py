@@ -116,18 +116,17 @@ class SqliteSubjectKeys:
     Deleted keys are overwritten in the file. Copies of its blocks are not: those in the deleted
     journal of SQLite, and those that an SSD or a file system with snapshots keeps. So keep the file
     on an encrypted volume. Of a deleted key, only the id remains.
+
+    Args:
+        path: the file. If it does not exist, it is created with mode 0600. None: keep the keys
+            in memory.
+
+    Raises:
+        ConfigError: ``path`` is a URL or a connection string.
+        StorageError: the file cannot be used.
     """
 
     def __init__(self, path: PathArgument | None) -> None:
-        """
-        Args:
-            path: the file. If it does not exist, it is created with mode 0600. None: keep the keys
-                in memory.
-
-        Raises:
-            ConfigError: ``path`` is a URL or a connection string.
-            StorageError: the file cannot be used.
-        """
         self._path = ":memory:" if path is None else key_file_path(path)
         self._lock = Lock()
         with _opening, self._errors(), ExitStack() as on_error:

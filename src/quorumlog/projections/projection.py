@@ -66,17 +66,16 @@ class Projection:
             db.execute(f"INSERT INTO {table} ...")
 
     A :class:`ProjectionRunner` applies the events.
+
+    Args:
+        name: identifies the projection in its database: letters, digits, ``-``, ``_`` and
+            ``.``, at most 100.
+        version: increase it after a change of the tables or handlers. The runner then applies
+            all events again to new tables, which replace the earlier ones at the end.
+        types: the registered classes of the event store, so that handlers can name them.
     """
 
     def __init__(self, name: str, *, version: int = 1, types: EventTypes | None = None) -> None:
-        """
-        Args:
-            name: identifies the projection in its database: letters, digits, ``-``, ``_`` and
-                ``.``, at most 100.
-            version: increase it after a change of the tables or handlers. The runner then applies
-                all events again to new tables, which replace the earlier ones at the end.
-            types: the registered classes of the event store, so that handlers can name them.
-        """
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise ConfigError(
                 "the name of a projection must have 1 to 100 letters, digits, '-', '_' and '.', "

@@ -79,6 +79,20 @@ class Replicated:
 
     ``start`` and ``close`` can be repeated, cancelled and called in any order. After ``close``,
     create a new object with a new machine to start again.
+
+    Args:
+        machine: a new state machine without any state. Only this object may call it.
+        node: the name of this node, a key of ``peers``.
+        peers: HOST:PORT of every node by name, the same on all nodes.
+        data_dir: directory of this node. It is created if it is missing. If it is emptied, the
+            node is a new one, see :meth:`admit`.
+        listen: HOST:PORT to listen at, if it differs from this node's address in ``peers``.
+        tls: the files for TLS, with the certificate of a node. Without them, use a network
+            that you trust.
+        tls_mode: as in :class:`quorumlog.NodeConfig`, to change a running group to TLS.
+
+    Raises:
+        ConfigError.
     """
 
     def __init__(
@@ -93,21 +107,6 @@ class Replicated:
         tls: Tls | None = None,
         tls_mode: str = "",
     ) -> None:
-        """
-        Args:
-            machine: a new state machine without any state. Only this object may call it.
-            node: the name of this node, a key of ``peers``.
-            peers: HOST:PORT of every node by name, the same on all nodes.
-            data_dir: directory of this node. It is created if it is missing. If it is emptied, the
-                node is a new one, see :meth:`admit`.
-            listen: HOST:PORT to listen at, if it differs from this node's address in ``peers``.
-            tls: the files for TLS, with the certificate of a node. Without them, use a network
-                that you trust.
-            tls_mode: as in :class:`quorumlog.NodeConfig`, to change a running group to TLS.
-
-        Raises:
-            ConfigError.
-        """
         check_peers(node, peers)
         if tls is not None and not isinstance(tls, Tls):
             raise ConfigError(f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}")

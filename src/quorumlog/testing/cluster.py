@@ -51,18 +51,17 @@ class Cluster:
 
     Each node is a process. All are ready when the block begins, and nothing is left when it ends.
     In a coroutine, use ``async with Cluster()``, which does not block the event loop.
+
+    Args:
+        nodes: the number of nodes, 1 to 9.
+        directory: a new directory for the data and log output of the nodes, which is kept.
+            None: a temporary one, which is removed.
+        settings: settings of all nodes, as in :class:`quorumlog.NodeConfig`.
     """
 
     def __init__(
         self, nodes: int = 3, *, directory: str | os.PathLike[str] | None = None, **settings: Any
     ) -> None:
-        """
-        Args:
-            nodes: the number of nodes, 1 to 9.
-            directory: a new directory for the data and log output of the nodes, which is kept.
-                None: a temporary one, which is removed.
-            settings: settings of all nodes, as in :class:`quorumlog.NodeConfig`.
-        """
         if not 1 <= nodes <= _MAX_NODES:
             raise ConfigError(f"nodes must be 1 to {_MAX_NODES}, not {nodes}")
         if settings.get("stream_port", 0) != 0:

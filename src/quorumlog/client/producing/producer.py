@@ -545,7 +545,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         """Append many records and wait until all are committed.
 
         Choose it whenever you have a list or a generator: it is the fastest way. Each item is a
-        value, ``(key, value)`` or a ``RecordData``. The call is not atomic.
+        value, ``(key, value)`` or a ``RecordData``. The call is not atomic. For the offset of each
+        record, use ``submit_many``.
 
         ``records`` is read in steps of 10,000, as fast as they can be sent. After an error, no
         further records are read, and the error is raised when every record that was sent is
