@@ -113,6 +113,8 @@ class SqliteSubjectKeys:
     """A store for the keys of subjects in a SQLite file. Several processes can use it. Pass it as
     ``subject_keys`` to an event store, so that ``forget`` can erase personal data.
 
+    ``forgotten_count`` tells aggregates whether any process has deleted a key.
+
     Deleted keys are overwritten in the file. Copies of its blocks are not: those in the deleted
     journal of SQLite, and those that an SSD or a file system with snapshots keeps. So keep the file
     on an encrypted volume. Of a deleted key, only the id remains.
