@@ -45,7 +45,12 @@ from quorumlog.types import Start, V
 
 
 class SyncGroupTransaction(Outputs):
-    """As :class:`GroupTransaction`, for a ``with`` statement."""
+    """Outputs that are committed together with the positions of a consumer, or not at all.
+    ``transaction`` of a member of a group returns it. Choose it to process each record exactly
+    once.
+
+    ``with`` commits at the end of the block. ``AsyncGroupTransaction`` describes the failures.
+    """
 
     def __init__(self, member: Member[Any], background: BackgroundLoop) -> None:
         """Use ``consumer.transaction``."""

@@ -46,7 +46,8 @@ class _Watchable:
 @subclassable
 @dataclass(frozen=True, slots=True)
 class ConsumedBatch(_Watchable, Generic[V]):
-    """The records ``[start, next_offset)`` of one partition, with verified checksums.
+    """The records ``[start, next_offset)`` of one partition, with verified checksums. ``batches``
+    and ``next_batch`` of a consumer return these, and so does ``client.fetch``.
 
     Iterate over it for the records. :meth:`values` is faster.
     ``start`` can be inside ``batch``, if earlier records were delivered already, and so can

@@ -40,6 +40,8 @@ DEFAULT_MAX_RECORDS: Final = 5000
 
 class GroupTransaction(Outputs):
     """Outputs that are committed together with the positions of a consumer, or not at all.
+    ``transaction`` of a member of a group returns it. Choose it to process each record exactly
+    once.
 
     ``async with`` commits at the end of the block. If the block raises an exception, or the
     partitions were lost, nothing is written, and the inputs are delivered again. ``is_committed``

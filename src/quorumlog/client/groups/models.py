@@ -8,7 +8,7 @@ from quorumlog.types import subclassable
 
 
 class TopicPartition(NamedTuple):
-    """One partition of a topic."""
+    """One partition of a topic, as in the ``assignment`` of a consumer."""
 
     topic: str
     partition: int
