@@ -36,7 +36,7 @@ from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.records import parse_body
 from quorumlog.log.key_index.conditions import shown_expectation
-from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.index import KeyIndex, check_not_compacted
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, keyed_records, versions_of, with_versions
@@ -386,6 +386,8 @@ class KeyedAppends:
     def _add(self, batch: Batch) -> None:
         """Add the batch after ``_known_index``. Can be repeated after an interruption."""
         header = batch.header
+        if header.index <= self._index.missed_through:
+            check_not_compacted(header)
         if header.kind is Kind.RECORDS:
             prepared, self._prepared = self._prepared, None
             if prepared is not None and prepared.draft.body is batch.body:

@@ -29,7 +29,7 @@ from threading import Lock
 from typing import Final, Protocol, TypeVar
 
 from quorumlog.errors import DiskFull, IndexOutOfRange, QuorumlogError, StorageError
-from quorumlog.log.format.batch import SPARSE, Batch, Kind
+from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
@@ -109,6 +109,8 @@ class KeyIndex:
             when this number changes. It also increases before a tombstone or truncation is written.
         discards: increases before the store is cleared. A query during which this number changes
             may have missed entries.
+        missed_through: the store was closed while the log got the batches through this index. They
+            have to pass :func:`check_not_compacted` before they are used together with it.
         successor: during a conversion, the index that builds the new store. The owner passes it
             the batches of ``older`` too.
     """
@@ -118,6 +120,7 @@ class KeyIndex:
     ) -> None:
         """The owner passes the batches of ``older`` to :meth:`add_older`."""
         self.deletions = self.discards = 0
+        self.missed_through = Index(0)
         self.successor: KeyIndex | None = None
         self._conversion: Conversion | None = None
         self._predecessor: KeyIndex | None = None
@@ -136,9 +139,6 @@ class KeyIndex:
         self._is_stopped = False
         self._forgotten_to = Offset(0)
         """The entries before this offset were removed from the store."""
-        self._missed_through = Index(0)
-        """The store was closed while the log got, and perhaps compacted, the batches through
-        here."""
         self._reported_offset = 0
         self._paused_until_s = 0.0
 
@@ -147,7 +147,7 @@ class KeyIndex:
         if self.successor is not None:
             self.successor.open()
             # It has missed no removal that the old store has not missed too.
-            self.successor._missed_through = Index(0)
+            self.successor.missed_through = Index(0)
         try:
             self._store.open(self._log.keys)
             covered = self._store.covered()
@@ -158,7 +158,7 @@ class KeyIndex:
         if is_ours:
             self._covered = covered
             if covered != NOTHING_COVERED:
-                self._missed_through = self._log.last_index
+                self.missed_through = self._log.last_index
             else:
                 self._adopt_successor()
         else:
@@ -171,8 +171,8 @@ class KeyIndex:
         if covered.last_index > log.last_index:
             return False
         if covered.last_index < log.start_index:
-            # It was deleted since, with all records that are in the index.
-            return True
+            # It has left the log since, and so must all records that are in the store.
+            return self._store.end_offset() <= log.start_offset
         batch = log.slice(covered.last_index, 1)[0]
         # A gap that has replaced the batch may not tell, and the index is then built again.
         return _identity(batch) == covered.identity
@@ -181,7 +181,7 @@ class KeyIndex:
         """Empty the store, so that ``advance`` builds it again. ``cause`` is logged."""
         _log.warning("key_index_discarded", error=cause)
         self._covered = NOTHING_COVERED
-        self._missed_through = Index(0)
+        self.missed_through = Index(0)
         self._reported_offset = 0
         self.discards += 1
         try:
@@ -332,11 +332,8 @@ class KeyIndex:
     def _add(self, batch: Batch, parse: Parse, changes: Changes, newest: dict[bytes, int]) -> None:
         """Add the records of ``batch`` to ``changes``. ``newest`` has the versions in them."""
         header = batch.header
-        if header.index <= self._missed_through and (
-            header.kind is Kind.GAP or header.flags & SPARSE
-        ):
-            # A removed tombstone may have deleted a key that the store has.
-            raise DamagedIndex(f"batch {header.index} was compacted before the index had it")
+        if header.index <= self.missed_through:
+            check_not_compacted(header)
         if header.kind is Kind.COMMAND:
             self._truncate(truncation_of(batch.body), changes)
         if header.kind is not Kind.RECORDS:
@@ -387,13 +384,15 @@ class KeyIndex:
         return known + 1
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
-        """Forget the records that compaction removes. ``changed`` has batches that the index
-        covers, in their order, each with what remains of it. Blocks.
+        """Forget the records that compaction removes. ``changed`` has batches in their order, each
+        with what remains of it. Blocks.
 
         Raises:
-            DamagedIndex, StorageError
+            StorageError: also if the index does not cover a removed tombstone, as in a rebuild.
+            DamagedIndex
         """
         removals = Removals()
+        last_tombstone_index = 0
         for batch, rest in changed:
             records, _ = versions_of(batch)
             kept: set[int] = set()
@@ -405,6 +404,8 @@ class KeyIndex:
                     offset = Offset(batch.header.base_offset + record.delta)
                     removals.last_offsets[record.key] = offset
                     removals.offsets.append(offset)
+                    if record.is_tombstone:
+                        last_tombstone_index = batch.header.index
                     if record.record_id:
                         removals.record_ids.append((record.record_id, offset))
         if (successor := self.successor) is not None and changed:
@@ -416,6 +417,10 @@ class KeyIndex:
         with self._advancing:
             if self.successor is not None:
                 self.successor.forget_compacted(changed)
+            if self.covered_index < last_tombstone_index:
+                raise StorageError(
+                    f"the key index has yet to see a tombstone in batch {last_tombstone_index}"
+                )
             self._store.forget_compacted(removals)
             self.deletions += 1
 
@@ -620,13 +625,23 @@ class KeyIndex:
             conversion.suspend()
 
 
+def check_not_compacted(missed: BatchHeader) -> None:
+    """Raises DamagedIndex, because a removed tombstone may have deleted a key of the store."""
+    if _is_compacted(missed):
+        raise DamagedIndex(f"batch {missed.index} was compacted before the index had it")
+
+
+def _is_compacted(header: BatchHeader) -> bool:
+    return header.kind is Kind.GAP or bool(header.flags & SPARSE)
+
+
 def _holes_in(batches: Sequence[Batch]) -> list[range]:
     """One range with all records that compaction has removed from these batches, or none. Another
     replica may still have such a record, and upload it."""
     compacted = [
         header
         for header in (batch.header for batch in batches)
-        if header.record_count and (header.kind is Kind.GAP or header.flags & SPARSE)
+        if header.record_count and _is_compacted(header)
     ]
     return [range(compacted[0].base_offset, compacted[-1].next_offset)] if compacted else []
 

@@ -243,6 +243,9 @@ class SqliteKeyStore:
         last_index, identity = rows[0]
         return Covered(Index(last_index), identity)
 
+    def end_offset(self) -> int:
+        return 0  # only a pass through the whole file could tell
+
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         rows = self._rows(
             "SELECT version, place FROM entries WHERE key = ? AND place >= ? "

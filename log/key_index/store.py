@@ -132,6 +132,10 @@ class KeyStore(Protocol):
         """The last batch whose changes were written, or ``NOTHING_COVERED``."""
         ...
 
+    def end_offset(self) -> int:
+        """The offset after the last record with a key. 0: there is none, or it is not known."""
+        ...
+
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         """The newest record of ``key`` that is not before ``start_offset``."""
         ...
@@ -285,6 +289,9 @@ class MemoryKeyStore:
 
     def covered(self) -> Covered:
         return self._covered
+
+    def end_offset(self) -> int:
+        return max(self._keys_at, default=-1) + 1
 
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         entries = self._entries.get(key)

@@ -73,6 +73,9 @@ class RunKeyStore:
     def covered(self) -> Covered:
         return self._layers.view.state.covered
 
+    def end_offset(self) -> int:
+        return self._layers.view.state.end_offset
+
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         name = name_of(KEY, key)
         return self._read(lambda view: histories.newest(view.values(name), start_offset))
