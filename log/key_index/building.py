@@ -9,8 +9,7 @@ from typing import Final
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Kind
-from quorumlog.log.key_index.files import IndexFiles
-from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.files import IndexFiles, new_index
 from quorumlog.log.key_index.store import Conversion, DamagedIndex
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
@@ -41,7 +40,7 @@ def build_key_index(log: Log, files: IndexFiles) -> None:
     """
     try:
         store = files.open()
-        with closing(KeyIndex(log, store)) as index:
+        with closing(new_index(log, store)) as index:
             index.open()
             index.advance(log.last_index)
             # A conversion is left to the node, which serves meanwhile.

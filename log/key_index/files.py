@@ -3,7 +3,9 @@
 from collections.abc import Callable
 from contextlib import closing, suppress
 
+from quorumlog.log.key_index.index import KeyIndex, OlderRecords
 from quorumlog.log.key_index.store import Conversion, KeyStore, RowBudget
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name
 from quorumlog.ports import Disk
@@ -14,6 +16,17 @@ def open_sqlite(path: str) -> KeyStore:
     from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
     return SqliteKeyStore(path)
+
+
+def new_index(
+    log: ReadableLog, store: KeyStore | Conversion, older: OlderRecords | None = None
+) -> KeyIndex:
+    """The index for a result of :meth:`IndexFiles.open`. It is not open yet."""
+    if not isinstance(store, Conversion):
+        return KeyIndex(log, store, older)
+    from quorumlog.log.key_index.conversion import ConvertingIndex
+
+    return ConvertingIndex(log, store, older)
 
 
 class IndexFiles:

@@ -26,7 +26,7 @@ from contextlib import suppress
 from itertools import chain, zip_longest
 from struct import Struct
 from threading import Lock
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from quorumlog.errors import DiskFull, IndexOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
@@ -34,7 +34,6 @@ from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
-    Conversion,
     Covered,
     DamagedIndex,
     Entry,
@@ -45,12 +44,8 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
-from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
-
-T = TypeVar("T")
 
 _log = get_logger(__name__)
 
@@ -63,7 +58,7 @@ _REPORTED_RECORDS: Final = 100_000
 """A build logs its progress after each tenth, but only after this many records."""
 
 _STEP_BYTES: Final = 256 * 1024
-"""One step of a build or a conversion reads this much of the log."""
+"""One step of a build reads this much of the log."""
 
 _RETRY_S: Final = 10.0
 """The pause after maintenance has failed, as on a full disk."""
@@ -111,23 +106,19 @@ class KeyIndex:
             may have missed entries.
         missed_through: the store was closed while the log got the batches through this index. They
             have to pass :func:`check_not_compacted` before they are used together with it.
-        successor: during a conversion, the index that builds the new store. The owner passes it
-            the batches of ``older`` too.
+        successor: the index that will replace this one (``conversion.py``), or None. The owner
+            passes it the batches of ``older`` too.
     """
 
+    successor: "KeyIndex | None" = None
+    _PROGRESS_EVENT = "key_index_building"
+
     def __init__(
-        self, log: ReadableLog, store: KeyStore | Conversion, older: OlderRecords | None = None
+        self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
     ) -> None:
         """The owner passes the batches of ``older`` to :meth:`add_older`."""
         self.deletions = self.discards = 0
         self.missed_through = Index(0)
-        self.successor: KeyIndex | None = None
-        self._conversion: Conversion | None = None
-        self._predecessor: KeyIndex | None = None
-        if isinstance(store, Conversion):
-            self._conversion, self.successor = store, KeyIndex(log, store.new, older)
-            self.successor._predecessor = self
-            store = store.old
         self._log = log
         self._older = older
         self._start: ReadableLog | OlderRecords = older or log
@@ -144,10 +135,6 @@ class KeyIndex:
 
     def open(self) -> None:
         """Continue with the store if it belongs to this log, and otherwise clear it. Blocks."""
-        if self.successor is not None:
-            self.successor.open()
-            # It has missed no removal that the old store has not missed too.
-            self.successor.missed_through = Index(0)
         try:
             self._store.open(self._log.keys)
             covered = self._store.covered()
@@ -159,8 +146,6 @@ class KeyIndex:
             self._covered = covered
             if covered != NOTHING_COVERED:
                 self.missed_through = self._log.last_index
-            else:
-                self._adopt_successor()
         else:
             self._discard(f"the log has no such batch {covered.last_index}")
 
@@ -185,12 +170,14 @@ class KeyIndex:
         self._reported_offset = 0
         self.discards += 1
         try:
-            self._adopt_successor()
-            self._store.clear()
+            self._clear_store()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
         finally:
             self.deletions += 1
+
+    def _clear_store(self) -> None:
+        self._store.clear()
 
     @property
     def covered_index(self) -> Index:
@@ -312,7 +299,7 @@ class KeyIndex:
         ):
             self._reported_offset = offset
             _log.info(
-                "key_index_converting" if self._predecessor else "key_index_building",
+                self._PROGRESS_EVENT,
                 directory=self._log.directory,
                 records=max(offset - start, 0),
                 of=end - start,
@@ -375,12 +362,6 @@ class KeyIndex:
         if known is None:
             entry = self._store.newest(key, self.start_offset)
             known = -1 if entry is None else entry.version
-        if self._predecessor is not None:
-            # It may have counted records that are deleted by now, and programs have its versions.
-            with suppress(DamagedIndex):
-                given = self._predecessor.entries(key, known + 1, 1, min_offset=offset)
-                if given and given[0].offset == offset:
-                    return given[0].version
         return known + 1
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
@@ -408,15 +389,7 @@ class KeyIndex:
                         last_tombstone_index = batch.header.index
                     if record.record_id:
                         removals.record_ids.append((record.record_id, offset))
-        if (successor := self.successor) is not None and changed:
-            # It must see each tombstone before that is removed.
-            last_index = changed[-1][0].header.last_index
-            successor.advance(last_index)
-            if successor.covered_index < last_index and self.successor is not None:
-                raise StorageError("the key index is being converted")
         with self._advancing:
-            if self.successor is not None:
-                self.successor.forget_compacted(changed)
             if self.covered_index < last_tombstone_index:
                 raise StorageError(
                     f"the key index has yet to see a tombstone in batch {last_tombstone_index}"
@@ -444,7 +417,7 @@ class KeyIndex:
         with self._advancing:
             self._store.forget_deleted(before_index, with_holes=with_holes)
 
-    # -- maintenance and conversion --------------------------------------------------------------
+    # -- maintenance ---------------------------------------------------------------------------
 
     def is_crowded(self) -> bool:
         """Whether a step of :meth:`advance` may take long without :meth:`maintain`."""
@@ -456,18 +429,17 @@ class KeyIndex:
 
     def has_work(self, now_s: float) -> bool:
         """As :meth:`needs_maintenance`, but also during the pause after a failure."""
-        is_due = self.successor is not None or self._store.needs_maintenance(now_s)
-        return is_due and not self._is_stopped
+        return self._store.needs_maintenance(now_s) and not self._is_stopped
 
     def maintain(self, now_s: float) -> None:
         """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex."""
         try:
-            if (successor := self.successor) is None:
-                self._store.maintain(now_s)
-            else:
-                self._convert_some(successor)
+            self._maintain(now_s)
         except QuorumlogError as error:
             self.pause_maintenance(now_s, error)
+
+    def _maintain(self, now_s: float) -> None:
+        self._store.maintain(now_s)
 
     def pause_maintenance(self, now_s: float, error: QuorumlogError) -> None:
         self._paused_until_s = now_s + _RETRY_S
@@ -476,56 +448,11 @@ class KeyIndex:
                 "key_index_not_maintained", directory=self._log.directory, error=str(error)
             )
 
-    def _convert_some(self, successor: "KeyIndex") -> None:
-        first = successor.first_needed(successor.covered_index + 1)
-        if first is None:
-            return
-        try:
-            batches = self._log.slice(first, _STEP_BYTES) if first <= self.covered_index else []
-        except IndexOutOfRange:
-            return  # they were deleted in the meantime
-        if batches and batches[-1].header.last_index < self.covered_index:
-            successor.advance(batches[-1].header.last_index)
-            return
-        with self._advancing:
-            successor.advance(self.covered_index)
-            lacked = successor.first_needed(successor.covered_index + 1)
-            if lacked is not None and lacked > self.covered_index:
-                successor._store.flush()
-                self._adopt_successor()
-                _log.info("key_index_converted", directory=self._log.directory)
-
-    def _adopt_successor(self) -> None:
-        """End the conversion, if there is one: use the new store, and remove the old one."""
-        conversion, successor = self._conversion, self.successor
-        if conversion is None or successor is None:
-            return
-        successor.stop()
-        with successor._advancing:
-            if self._covered == NOTHING_COVERED:
-                conversion.new.clear()  # what has spoiled the old store may concern it too
-            elif successor.covered_index > self.covered_index:
-                self._covered = successor._covered  # an object or a gap ends later
-                self.deletions += 1
-            self._store, self._conversion, self.successor = conversion.new, None, None
-        conversion.old.close()
-        with IgnoredOSErrors():  # then the next opening converts it again
-            conversion.finish()
-
-    def _ask(self, query: Callable[[KeyStore], T]) -> T:
-        store = self._store
-        try:
-            return query(store)
-        except StorageError:
-            if store is self._store:
-                raise
-        return query(self._store)  # the conversion has just ended
-
     # -- queries -------------------------------------------------------------------------------
 
     def newest(self, key: bytes) -> Entry | None:
         """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
-        return self._ask(lambda store: store.newest(key, self._start.start_offset))
+        return self._store.newest(key, self._start.start_offset)
 
     def is_present(self, key: bytes) -> bool:
         """Whether the newest record of ``key`` has a value."""
@@ -539,14 +466,12 @@ class KeyIndex:
         ``version``, newest first. Without those before ``min_offset``. The oldest one may be a
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self.start_offset)
-        return self._ask(lambda it: it.entries(key, start_offset, version, limit, reverse=reverse))
+        return self._store.entries(key, start_offset, version, limit, reverse=reverse)
 
     def peek(
         self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
     ) -> Sequence[Entry]:
-        """As :meth:`entries`, but it raises WouldBlock instead of taking a lock of SQLite."""
-        if self._conversion is not None:
-            raise WouldBlock
+        """As :meth:`entries`, but it raises WouldBlock instead of taking a lock."""
         return self.entries(key, version, limit, reverse=reverse, min_offset=min_offset)
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
@@ -572,11 +497,11 @@ class KeyIndex:
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> Sequence[bytes]:
         """Up to ``limit`` keys that begin with ``prefix``, after the key ``after``, sorted. All
         records of a key may be deleted."""
-        return self._ask(lambda store: store.keys(prefix, after, limit))
+        return self._store.keys(prefix, after, limit)
 
     def offset_of(self, record_id: bytes) -> Offset | None:
         """The offset of the record with this id."""
-        offset = self._ask(lambda store: store.offset_of(record_id))
+        offset = self._store.offset_of(record_id)
         return None if offset is None or offset < self.start_offset else offset
 
     def find(
@@ -615,14 +540,9 @@ class KeyIndex:
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""
         self._is_stopped = True
-        if (successor := self.successor) is not None:
-            successor.stop()
 
     def close(self) -> None:
         self._store.close()
-        if (conversion := self._conversion) is not None:
-            conversion.new.close()
-            conversion.suspend()
 
 
 def check_not_compacted(missed: BatchHeader) -> None:

@@ -1,6 +1,6 @@
 """The store of a key index in a SQLite file, as releases 0.2 to 0.6 have it.
 
-It serves only while the index is converted (``store.Conversion``), and is kept current meanwhile.
+It serves only while the index is converted (``conversion.py``), and is kept current meanwhile.
 So its format must not change: those releases continue with it after a downgrade.
 
 The file is written in WAL mode, and SQLite syncs it only at its checkpoints. After a power failure

@@ -43,7 +43,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId, PreparedBatch
-from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_versions, read_entries
 from quorumlog.log.key_index.selectors import Selector
@@ -143,7 +143,7 @@ class KeyedLog:
         self._log = log
         self._commits = commits
         self._is_closed = False
-        self._index = KeyIndex(log, store)
+        self._index = new_index(log, store)
         self._index.open()
         if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
             # One step of the conversion, because a short program ends before the thread begins.

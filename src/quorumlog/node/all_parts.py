@@ -52,6 +52,7 @@ import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
 import quorumlog.log.format.kafka.columns
 import quorumlog.log.format.kafka.translation
+import quorumlog.log.key_index.conversion
 import quorumlog.log.key_index.runs.store
 import quorumlog.log.positions.reader
 import quorumlog.node.scrubbing

@@ -33,6 +33,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
+from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.selectors import Selector
@@ -104,7 +105,7 @@ class PartitionKeyIndex:
         self.replica = replica
         self._executor = executor
         self._uploaded = UploadedRecords(replica, reader)
-        self._index = KeyIndex(replica.log, store, self._uploaded)
+        self._index = new_index(replica.log, store, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._pages = pages
         self._owner_of_pages = object()
