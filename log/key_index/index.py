@@ -21,7 +21,7 @@ them.
 The word "index" also means the number of a batch in the log, as in ``covered_index``.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain, zip_longest
 from struct import Struct
@@ -200,6 +200,11 @@ class KeyIndex:
     @property
     def start_offset(self) -> Offset:
         return self._start.start_offset
+
+    @property
+    def removal_stamp(self) -> Hashable:
+        """A value that changes whenever entries may have gone, for whatever reason."""
+        return self.discards, self.deletions, self._start.start_offset
 
     def first_needed(self, index: int) -> Index | None:
         """The first batch from ``index`` on that is not deleted.

@@ -10,7 +10,7 @@ so that it can check an append without waiting for the store.
 
 ``control/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.
 An *entry* is one version of a key with its offset. A *page* is the records of one response, and
-``KeyPages`` caches recent ones for repeated reads. The index also covers the records that have
+``IndexPages`` caches recent ones for repeated reads. The index also covers the records that have
 moved to the bucket, so a rebuild downloads them.
 
 The event loop uses only memory and the page cache. Threads read the disk, for appends
@@ -18,7 +18,7 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 """
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import Final, TypeVar
@@ -42,7 +42,7 @@ from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups
-from quorumlog.partition.key_pages import KeyPages, KnownPage
+from quorumlog.partition.key_pages import IndexPages, KeyPages
 from quorumlog.partition.key_reads import Queried, read_from_log, run_query
 from quorumlog.partition.uploaded import UploadedRecords, count_offsets
 from quorumlog.partition.values import KeyRead, RecordPage
@@ -107,9 +107,7 @@ class PartitionKeyIndex:
         self._uploaded = UploadedRecords(replica, reader)
         self._index = new_index(replica.log, store, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
-        self._pages = pages
-        self._owner_of_pages = object()
-        """Not this index itself, because its pages stay in the cache after it is closed."""
+        self._pages = IndexPages(pages, self._index)
         self.lookups = KeyLookups(replica, self._index, self._appends)
         self._stall = ""
         """Why the index has last failed to advance, or empty."""
@@ -324,20 +322,7 @@ class PartitionKeyIndex:
         """
         if reverse:
             return await self._read(key, version, limit, reverse, min_offset)
-        # If the last read of this key began at the same place, only newer records are read.
-        name = (self._owner_of_pages, key)
-        start = (version, min_offset)
-        page = self._known_page(key, start, limit)
-        if page is not None:
-            _, _, _, last_version = page.records[-1]
-            rest = limit - len(page.records)
-            newer, has_more = await self._read(key, last_version + 1, rest, False, min_offset)
-            # Compared after that read, because it may wait for the index to apply a deletion.
-            if page.deleted == self._deleted():
-                return self._extend(name, page, newer, has_more), has_more
-        page = KnownPage.empty(key, start, self._deleted())
-        records, has_more = await self._read(key, version, limit, False, min_offset)
-        return self._extend(name, page, records, has_more), has_more
+        return await self._pages.read(key, version, limit, min_offset, self._read)
 
     def peek(
         self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
@@ -350,15 +335,13 @@ class PartitionKeyIndex:
         """
         replica = self.replica
         # In this order: a deletion that has begun by now is then among the applied batches.
-        discards, deleted = self._index.discards, self._deleted()
+        stamp = self._index.removal_stamp
         committed = range(min_offset, replica.high_watermark.value)
         applied = replica.applied_index
         if self._is_closing or self._damage is not None or not self.lookups.is_current:
             raise WouldBlock
-        older: list[EncodedRecord] = []
-        known = None if reverse else self._known_page(key, (version, min_offset), limit)
-        if known is not None and known.deleted == deleted:
-            older = known.records
+        older = [] if reverse else self._pages.first_records(key, version, limit, min_offset)
+        if older:
             _, _, _, last_version = older[-1]
             version, limit = last_version + 1, limit - len(older)
 
@@ -377,7 +360,7 @@ class PartitionKeyIndex:
         except (DamagedIndex, StorageError) as error:
             reraise_interruption(error)
             raise WouldBlock from None
-        is_same = (discards, deleted) == (self._index.discards, self._deleted())
+        is_same = stamp == self._index.removal_stamp
         if len(page.records) < len(entries) or not (is_same and replica.serving):
             raise WouldBlock
         return older + page.records, len(entries) == limit
@@ -388,11 +371,14 @@ class PartitionKeyIndex:
 
         if self._damage is not None or (self._build_index and self._must_wait_for_build()):
             return {}
-        discards, deleted = self._index.discards, self._deleted()
+        stamp = self._index.removal_stamp
 
         def known_of(read: KeyRead) -> list[EncodedRecord]:
-            page = self._known_page(read.key, (read.version, read.min_offset), read.max_records)
-            return [] if read.reverse or page is None or page.deleted != deleted else page.records
+            if read.reverse:
+                return []
+            return self._pages.first_records(
+                read.key, read.version, read.max_records, read.min_offset
+            )
 
         try:
             await self.lookups.follow()
@@ -400,7 +386,7 @@ class PartitionKeyIndex:
         except (IndexBehind, DamagedIndex, WouldBlock):
             return {}
         pages = await group.pages()
-        is_same = (discards, deleted) == (self._index.discards, self._deleted())
+        is_same = stamp == self._index.removal_stamp
         return pages if is_same and not self._is_closing else {}
 
     def follow_log(self) -> None:
@@ -412,29 +398,6 @@ class PartitionKeyIndex:
             raise
         except (WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
             pass
-
-    def _known_page(self, key: bytes, start: tuple[int, int], limit: int) -> KnownPage | None:
-        """The page with which a read begins, unless records were deleted since."""
-        page = self._pages.get((self._owner_of_pages, key))
-        fits = page is not None and page.start == start and len(page.records) < limit
-        return page if fits else None
-
-    def _deleted(self) -> tuple[int, int]:
-        """A value that changes whenever records are deleted."""
-        return self._index.deletions, self._index.start_offset
-
-    def _extend(
-        self, name: Hashable, page: KnownPage, newer: list[EncodedRecord], has_more: bool
-    ) -> list[EncodedRecord]:
-        """Return the records of ``page`` and ``newer``, and keep them for the next read."""
-        if not newer:
-            return page.records
-        page = page.extended(newer)
-        # A single record may be a tombstone. When compaction removes it, the versions of its key
-        # begin again, and the index counts that deletion only a moment later.
-        if not has_more and len(page.records) > 1:
-            self._pages.put(name, page)
-        return page.records
 
     async def _read(
         self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
