@@ -90,7 +90,7 @@ class PartitionMachine:
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self.epochs = LeaderEpochs()
         self.traffic = Traffic()
-        self.counted: CountedBlocks | None = None
+        self._counted: CountedBlocks | None = None
         self.needs_purge = False
         """At the leader: retention would delete much more if aborted records counted."""
         self.selections = Selections()
@@ -106,6 +106,15 @@ class PartitionMachine:
     @property
     def needs_saved_state(self) -> bool:
         return False
+
+    @property
+    def counted(self) -> "CountedBlocks":
+        """What earlier counts of records have found. Most replicas never count."""
+        if self._counted is None:
+            from quorumlog.partition.counted_blocks import CountedBlocks
+
+            self._counted = CountedBlocks()
+        return self._counted
 
     @property
     def log_start(self) -> LogStart:

@@ -158,11 +158,7 @@ class RecordCounts:
     @property
     def _known(self) -> CountedBlocks:
         machine = self._replica.state_machine
-        if not isinstance(machine, PartitionMachine):
-            return CountedBlocks()
-        if machine.counted is None:
-            machine.counted = CountedBlocks()
-        return machine.counted
+        return machine.counted if isinstance(machine, PartitionMachine) else CountedBlocks()
 
     def _estimate(self, offsets: range) -> Block:
         """For offsets that cannot be counted: each has a record, unless it was skipped."""
@@ -190,7 +186,7 @@ class RecordCounts:
                 break
         self._known.forget_before(start_of(self._replica))
         while start_of(self._replica) < end <= log.start_offset:
-            uploaded = self._known.by_end.get(end) or await self._in_bucket(end)
+            uploaded = self._known.uploaded_until(end) or await self._in_bucket(end)
             if uploaded is None:
                 return
             await defer_if_long(Work.REQUEST)
@@ -225,7 +221,7 @@ class RecordCounts:
         span, *_ = await self._uploaded.time_spans(end - 1)
         offset = max(span.start, start)
         while True:
-            block = known.by_start.get(offset)
+            block = known.uploaded_from(offset)
             if block is None:
                 rest = range(offset, span.end)
                 block = (
@@ -233,7 +229,7 @@ class RecordCounts:
                 )
                 if block is None:
                     return None
-                known.by_start[offset] = known.by_end[block.offsets.stop] = block.to_keep()
+                known.keep_uploaded(block)
             if block.offsets.stop == end:
                 return block
             if block.offsets.stop > end:
