@@ -34,7 +34,7 @@ from quorumlog.log.format.libraries import ZSTD_MODULE, zstd_library
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.versions import with_versions
-from quorumlog.runtime.varints import read_varint, varint
+from quorumlog.runtime.varints import read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordData
 from sim.disk import SimDisk
@@ -111,6 +111,38 @@ def changed(batch, at, content):
 
 def with_record(content):
     return repaired(built([Sent()])[:61] + varint(2 * len(content)) + content)
+
+
+@pytest.mark.parametrize(
+    ("number", "encoded"),
+    [
+        (0, "00"),
+        (127, "7f"),
+        (128, "80 01"),
+        (300, "ac 02"),
+        (2**14 - 1, "ff 7f"),
+        (2**14, "80 80 01"),
+        (123_456, "c0 c4 07"),
+        (2**21 - 1, "ff ff 7f"),
+        (2**21, "80 80 80 01"),
+        (0x1234_5678, "f8 ac d1 91 01"),
+        (2**64 - 1, "ff ff ff ff ff ff ff ff ff 01"),
+    ],
+)
+def test_varints_have_known_bytes(number, encoded):
+    data = bytes.fromhex(encoded)
+    assert varint(number) == data
+    assert read_varint(data, 0) == (number, len(data))
+    with pytest.raises(IndexError):
+        read_varint(data[:-1], 0)
+
+
+@pytest.mark.parametrize(
+    ("number", "encoded"),
+    [(0, "00"), (-1, "01"), (1, "02"), (-64, "7f"), (64, "80 01"), (-(2**31), "ff ff ff ff 0f")],
+)
+def test_signed_varints_have_known_bytes(number, encoded):
+    assert zigzag(number) == bytes.fromhex(encoded)
 
 
 @given(st.integers(0, 2**64))
