@@ -335,6 +335,33 @@ def test_a_wrong_handler_is_an_error_of_one_line(cli: Cli, arguments: str, messa
     assert message in outcome.err
 
 
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("", "pass one of --queue, --consumer-group and --checkpoint"),
+        ("--queue a --group b", "--group and --queue exclude each other"),
+        ("--queue a --consumer-group b", "--consumer-group and --queue exclude each other"),
+        ("--queue a --no-follow", "--no-follow and --queue exclude each other"),
+        ("--group a --no-follow", "--no-follow and --group exclude each other"),
+    ],
+)
+def test_work_takes_one_kind_of_consumer(cli: Cli, flags: str, message: str) -> None:
+    outcome = cli(f"work tasks:in_loop --topic t {flags}")
+    assert outcome.code == 2
+    assert message in outcome.err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flag", ["queue", "group"])
+def test_both_flags_of_work_name_a_queue(client: Client, start, flag: str) -> None:
+    name = f"by-{flag}"
+    fill(client, name, [b"v"])
+    Path("kinds.py").write_text("def show(job): print(hasattr(job, 'accept'))")
+    working = start(f"work kinds:show --topic {name} --{flag} {name}")
+    assert working.stdout.readline() == "True\n"
+    assert name in client.list_groups()
+
+
 def test_a_group_chooses_the_partitions_of_consume(cli: Cli) -> None:
     assert cli("consume a --group g --partition 0").code == 2
     assert cli("consume a --group g --until 0").code == 2

@@ -53,8 +53,10 @@ _SWITCH_S: Final = 0.001
 """Python's interval for switching between threads while the process stops."""
 _CLEAN_UP_S: Final = 2.0
 """The part of ``LEAVE_S`` that a cancelled handler gets. Its job is then given back anyway."""
+_NOT_FOR_QUEUES: Final = ("batch_size", "batch_wait_s", "dead_letter_topic", "no_follow")
 _UNSUITED: Final = {
-    "group": ("batch_size", "batch_wait_s", "dead_letter_topic", "no_follow"),
+    "queue": _NOT_FOR_QUEUES,
+    "group": _NOT_FOR_QUEUES,
     "consumer_group": (),
     "checkpoint": ("ttl_s", "events"),
 }
@@ -64,11 +66,12 @@ _UNSUITED: Final = {
 @click.command()
 @click.argument("name", metavar="MODULE:HANDLER")
 @click.option("--topic", required=True, metavar="TOPIC", help="Topic to consume.")
-@click.option("--group", metavar="GROUP", help="Name of the queue.")
+@click.option("--queue", metavar="GROUP", help="Take jobs from the queue with this name.")
 @click.option("--consumer-group", metavar="GROUP", help="Join this consumer group instead.")
 @click.option(
     "--checkpoint", metavar="NAME", help="Read all partitions from this checkpoint instead."
 )
+@click.option("--group", metavar="GROUP", help="Same as `--queue`. It joins no consumer group.")
 @click.option(
     "--batch-size",
     type=click.IntRange(1),
@@ -191,10 +194,11 @@ def work(
 ) -> None:
     """Call a Python function for each job or record.
 
-    MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
-    job. An `async def` handler runs in the event loop, and a synchronous one in threads. A queue's
-    job is accepted when the handler returns, and retried after an exception or `sys.exit`.
-    `quorumlog.RetryLater` costs no attempt.
+    MODULE is imported from the current directory or Python's path. An `async def` HANDLER runs in
+    the event loop, and a synchronous one in threads.
+
+    With `--queue`, HANDLER gets a job. The job is accepted when the handler returns, and retried
+    after an exception or `sys.exit`. `quorumlog.RetryLater` costs no attempt.
 
     With `--consumer-group` or `--checkpoint`, HANDLER gets a record, and each key keeps its order.
     Without `--dead-letter-topic`, a record that fails its last attempt ends the command with 1.
@@ -259,17 +263,17 @@ def _record_options(options: dict[str, Any]) -> dict[str, Any] | None:
         if each.name and command.get_parameter_source(each.name) is not ParameterSource.DEFAULT
     }
     kinds = [name for name in _UNSUITED if name in given]
-    if len(kinds) != 1:
-        raise click.UsageError("pass one of --group, --consumer-group and --checkpoint")
-    (kind,) = kinds
-    for name in _UNSUITED[kind]:
+    if not kinds:
+        raise click.UsageError("pass one of --queue, --consumer-group and --checkpoint")
+    kind, *other_kinds = kinds
+    for name in (*other_kinds, *_UNSUITED[kind]):
         if name in given:
             raise click.UsageError(f"{given[name]} and {given[kind]} exclude each other")
-    of_records = {name: options.pop(name) for name in (*_UNSUITED["group"], "checkpoint")}
-    consumer_group = options.pop("consumer_group")
-    if kind == "group":
+    of_records = {name: options.pop(name) for name in (*_NOT_FOR_QUEUES, "checkpoint")}
+    group_names = {name: options.pop(name) for name in ("queue", "group", "consumer_group")}
+    options["group"] = group_names.get(kind)
+    if kind in ("queue", "group"):
         return None
-    options["group"] = consumer_group
     if "grace_s" not in given:
         options["grace_s"] = DEFAULT_RECORD_GRACE_S
     of_records["max_attempts"] = options["max_attempts"] if "max_attempts" in given else 1
