@@ -40,11 +40,7 @@ from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Clock
-from quorumlog.types import Index, Offset, Term
-
-_End = tuple[list[Segment], int, Index, Offset, Term, int, int]
-"""The state that an append changes: the segments, the end of the last one, the next index, the end
-offset, the last term, the last timestamp, and the amount of pending work."""
+from quorumlog.types import Index
 
 
 class Layout:
@@ -69,6 +65,8 @@ class Layout:
         self._directory = directory
         self._config = config
         self._key_id = None if config.keys is None else config.keys.active or None
+        self._overhead_bytes = HEADER_SIZE + (ENCRYPTION_OVERHEAD_BYTES if self._key_id else 0)
+        """What a batch with a body takes in a file, in addition to that body."""
         self._max_end = DATA_START + config.segment_bytes
         self._usual_end = 0
         """A batch of the last term that ends at or before this byte position needs no entry in the
@@ -98,6 +96,7 @@ class Layout:
         """The segment on disk while a RemakeWork is pending."""
 
     def _end_with(self, last: BatchHeader) -> None:
+        self._last = last
         self.next_index, self.last_index = last.next_index, last.last_index
         self.end_offset = last.next_offset
         self.last_term = last.term
@@ -127,67 +126,61 @@ class Layout:
         """Append all ``batches``, or none if a signal handler raises an exception. Returns their
         size in bytes.
 
-        Every batch of a node comes here, so most of them call nothing.
-
         Raises:
             InvariantViolation: a batch does not continue the log. Nothing was changed.
         """
-        segment, pending, tail = self.segments[-1], self.pending, self.tail
-        before = (
-            self.segments,
-            segment.end,
-            self.next_index,
-            self.end_offset,
-            self.last_term,
-            self.last_timestamp_ms,
-            len(pending),
-        )
-        work = pending[-1] if pending else None
-        first_bound = bound = tail.bounds[-1]
-        overhead_bytes = 0 if self._key_id is None else ENCRYPTION_OVERHEAD_BYTES
         if self._old_at is not None and batches:
             old_at_s, old_at_ms = self._old_at
             if clock.monotonic_s() >= old_at_s or batches[-1].header.timestamp_ms >= old_at_ms:
                 self._usual_end = 0
+        last, segments, work_count = self._last, self.segments, len(self.pending)
+        segment_end = segments[-1].end
         try:
-            for batch in batches:
-                header = batch.header
-                if (
-                    header.index != self.next_index
-                    or header.base_offset != self.end_offset
-                    or header.term < self.last_term
-                    or header.timestamp_ms < self.last_timestamp_ms
-                    or (header.index_count != 1 and header.kind is not Kind.GAP)
-                    or header.flags & ENCRYPTED
-                ):
-                    raise self._out_of_order(header)
-                size_bytes = HEADER_SIZE + len(batch.body)
-                end = segment.end + size_bytes + overhead_bytes
-                if (
-                    end > self._usual_end
-                    or header.term != self.last_term
-                    or size_bytes == HEADER_SIZE  # such as a GAP
-                ):
-                    end = self._make_place(batch, clock)
-                    segment, work = self.segments[-1], pending[-1] if pending else None
-                if not isinstance(work, AppendWork):
-                    work = AppendWork(segment, segment.end, [])
-                    self.only_append = None if pending or self.taken else work
-                    pending.append(work)
-                work.batches.append(batch)
-                segment.end = end
-                bound += size_bytes
-                tail.batches.append(batch)
-                tail.bounds.append(bound)
-                # Ignored, because `Index()` and `Offset()` are calls.
-                self.next_index += header.index_count  # type: ignore[assignment]
-                self.last_index += header.index_count  # type: ignore[assignment]
-                self.end_offset += header.record_count  # type: ignore[assignment]
-                self.last_term, self.last_timestamp_ms = header.term, header.timestamp_ms
+            self._queue_writes(batches, clock)
+            return self.tail.extend(batches)
         except BaseException:
-            self._undo_append(before)
+            self._undo_append(last, segments, segment_end, work_count)
             raise
-        return bound - first_bound
+
+    def _queue_writes(self, batches: Sequence[Batch], clock: Clock) -> None:
+        """Check each batch, give it a place in a segment, and move the end of the log past it."""
+        work = None
+        for batch in batches:
+            header = batch.header
+            if (
+                header.index != self.next_index
+                or header.base_offset != self.end_offset
+                or header.term < self.last_term
+                or header.timestamp_ms < self.last_timestamp_ms
+                or (header.index_count != 1 and header.kind is not Kind.GAP)
+                or header.flags & ENCRYPTED
+            ):
+                raise self._out_of_order(header)
+
+            end = self.segments[-1].end + self._overhead_bytes + len(batch.body)
+            if end > self._usual_end or header.term != self.last_term or not batch.body:
+                end = self._make_place(batch, clock)
+                work = None  # the place may be in a new segment
+            work = work or self._last_write()
+            work.batches.append(batch)
+            work.segment.end = end
+
+            # As `_end_with`, without its calls. `Index()` and `Offset()` would be calls too.
+            self.next_index += header.index_count  # type: ignore[assignment]
+            self.last_index += header.index_count  # type: ignore[assignment]
+            self.end_offset += header.record_count  # type: ignore[assignment]
+            self.last_term, self.last_timestamp_ms = header.term, header.timestamp_ms
+            self._last = header
+
+    def _last_write(self) -> AppendWork:
+        """The pending write at the end of the log. It is queued if there is none."""
+        work = self.pending[-1] if self.pending else None
+        if not isinstance(work, AppendWork):
+            segment = self.segments[-1]
+            work = AppendWork(segment, segment.end, [])
+            self.only_append = None if self.pending or self.taken else work
+            self.pending.append(work)
+        return work
 
     def _make_place(self, batch: Batch, clock: Clock) -> int:
         """Give the next batch a new segment and an entry in the sparse index, if it needs them, and
@@ -209,11 +202,7 @@ class Layout:
         index = segment.index
         if index is None:
             raise InvariantViolation(f"{segment.path}: the last segment has no index")
-        if segment.first_term is None:
-            segment.first_term, segment.first_timestamp_ms = header.term, header.timestamp_ms
-        index.add(header, segment.end)
-        if header.index_count != 1:
-            self.tail.gaps_end = header.next_index
+        segment.note_batch(header, segment.end)
         self._usual_end = min(index.due_byte_position, self._max_end)
         if self._config.segment_age_s is not None:
             left_ms = self._time_left_ms(segment, now_ms)
@@ -255,11 +244,8 @@ class Layout:
         removed = tuple(self.segments[number + 1 :])
         self.segments = self.segments[: number + 1]
         segment = self.segments[number]
-        segment.is_sealed = False
-        segment.index = index
-        segment.end = byte_position
-        if byte_position == DATA_START:
-            segment.first_term = segment.first_timestamp_ms = None
+        segment.unseal(index)
+        segment.cut(byte_position)
         # The files need a truncation only if they have, or will get, some of the removed batches.
         physical_next = self.pending[-1].next_index if self.pending else self._handed_out_next
         if from_index < physical_next:
@@ -319,7 +305,7 @@ class Layout:
         tail = self.tail
         if self._expired_index >= tail.first_index:
             tail.forget(min(self._expired_index, index))
-        if tail.bounds[-1] - tail.bounds[0] > self._max_tail_bytes:
+        if tail.size_bytes() > self._max_tail_bytes:
             tail.evict(index, self._config.tail_cache_bytes)
         if self.pending:
             self._find_only_append()
@@ -360,27 +346,20 @@ class Layout:
             f"timestamp >= {self.last_timestamp_ms}"
         )
 
-    def _undo_append(self, before: _End) -> None:
-        """Undo an append that was refused, or interrupted at any point."""
-        segments, segment_end, next_index, end_offset, last_term, last_timestamp_ms, works = before
+    def _undo_append(
+        self, last: BatchHeader, segments: list[Segment], segment_end: int, work_count: int
+    ) -> None:
+        """Return to this state from an append that was refused, or interrupted at any point."""
         self.only_append, self._usual_end = None, 0
-        del self.pending[works:]
+        del self.pending[work_count:]
         work = self.pending[-1] if self.pending else None
         if isinstance(work, AppendWork):
-            work.cut(next_index)
+            work.cut(last.next_index)
         self.segments = segments
-        segment = segments[-1]
-        segment.end = segment_end
-        if segment.index is not None:
-            segment.index = segment.index.until(next_index)
-        if segment_end == DATA_START:
-            segment.first_term = segment.first_timestamp_ms = None
-        self.tail.cut(next_index)
-        self.next_index = next_index
-        self.last_index = Index(next_index - 1)
-        self.end_offset = end_offset
-        self.last_term = last_term
-        self.last_timestamp_ms = last_timestamp_ms
+        segments[-1].cut(segment_end)
+        segments[-1].cut_index(last.next_index)
+        self.tail.cut(last.next_index)
+        self._end_with(last)
         self._find_only_append()
 
     def _find_only_append(self) -> None:

@@ -26,13 +26,11 @@ from quorumlog.log.format.batch import (
     BatchHeader,
     check_body,
     decode_header,
-    header_of,
 )
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.scan import (
     Span,
     check_headers,
-    fields_at,
     header_at,
     skip_unchecked,
     walk_headers,
@@ -178,13 +176,12 @@ def _walk_to(
     while index <= last_index:
         if len(data) < HEADER_SIZE:
             data = opened.file.read_at(byte_position, _WALK_BYTES)
-        fields = fields_at(data, 0, opened.path, byte_position, index)
-        # Only two of the raw fields are needed to skip a batch, so no header is made for it.
-        record_count, base_offset = fields[3], fields[6]
-        if offset < base_offset + record_count:
-            return byte_position, header_of(fields), data
+        header = header_at(data, 0, opened.path, byte_position, index)
+        records_before = offset - header.base_offset
+        if records_before < header.record_count:
+            return byte_position, header, data
         # Skip all batches that end before it.
-        span = _pass_headers(opened, data, byte_position, index, last_index, offset - base_offset)
+        span = _pass_headers(opened, data, byte_position, index, last_index, records_before)
         byte_position, index, data = byte_position + span.end, span.next_index, data[span.end :]
     raise InvariantViolation(f"{opened.path}: no batch of it contains offset {offset}")
 
@@ -353,7 +350,8 @@ def _start_of(opened: OpenSegment, where: Range) -> tuple[int, Index]:
             walk = walk_headers(
                 opened.file, opened.path, byte_position, index, first_index, _WALK_BYTES
             )
-            return [(begin, header.index) for begin, header in walk][-1]
+            *_, (gap_position, gap) = walk
+            return gap_position, gap.index
         byte_position, index = byte_position + span.end, span.next_index
     return byte_position, Index(index)
 

@@ -127,12 +127,21 @@ class Segment:
         """Another process has written its file up to ``end``. ``added`` has byte positions and
         headers of some of the new batches."""
         for byte_position, header in added:
-            if self.first_term is None:
-                self.first_term = header.term
-                self.first_timestamp_ms = header.timestamp_ms
-            if self.index is not None:
-                self.index.add(header, byte_position)
+            self.note_batch(header, byte_position)
         self.end = end
+
+    def note_batch(self, header: BatchHeader, byte_position: int) -> None:
+        """Note a new batch, which may be the first one, or need an entry in the index."""
+        if self.first_term is None:
+            self.first_term, self.first_timestamp_ms = header.term, header.timestamp_ms
+        if self.index is not None:
+            self.index.add(header, byte_position)
+
+    def cut(self, end: int) -> None:
+        """The batches from the byte position ``end`` on are removed."""
+        self.end = end
+        if end == DATA_START:
+            self.first_term = self.first_timestamp_ms = None
 
     def cut_index(self, from_index: int) -> None:
         """Drop the entries of the index from batch ``from_index`` on."""
@@ -142,6 +151,10 @@ class Segment:
     def seal(self) -> None:
         """A later segment is on disk. The index is loaded from its file from now on."""
         self.index, self.is_sealed = None, True
+
+    def unseal(self, index: SparseIndex) -> None:
+        """A truncation has made it the last segment, which keeps its ``index`` in memory."""
+        self.is_sealed, self.index = False, index
 
     def mark_stored(self, mark: Mark) -> None:
         """Its file, which is complete, has ``mark`` now."""
