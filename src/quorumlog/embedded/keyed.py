@@ -142,7 +142,7 @@ class KeyedLog:
     ) -> None:
         self._log = log
         self._commits = commits
-        self._is_closed = False
+        self._is_stopped = self._is_closed = False
         self._index = new_index(log, store)
         self._index.open()
         if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
@@ -170,6 +170,7 @@ class KeyedLog:
 
     def stop(self) -> None:
         """End the thread. Can be repeated after an interruption."""
+        self._is_stopped = True
         self._index.stop()
         self._thread.stop()
 
@@ -429,8 +430,10 @@ class KeyedLog:
         """Bring the index to the end of the log, and return ``query()``. A damaged index is built
         again."""
         for _ in range(_ATTEMPTS):
-            discards = self._index.discards
+            discards, durable_index = self._index.discards, self._commits.durable_index
             self._advance()
+            if self._is_stopped and self._index.covered_index < durable_index:
+                raise Closed("the log is closed")  # a stopped index does not advance
             try:
                 result = query()
                 if discards == self._index.discards:  # or another thread has found damage

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 import quorumlog
-from quorumlog import ABSENT, Compaction, ConditionFailed, StorageError
+from quorumlog import ABSENT, Closed, Compaction, ConditionFailed, StorageError
 from quorumlog.embedded import keyed
 from quorumlog.log.key_index.store import DamagedIndex
 
@@ -80,3 +80,12 @@ def test_compaction_removes_no_tombstone_that_a_rebuild_has_yet_to_see(tmp_path)
         index.advance(tombstone.header.index)
         index.forget_compacted([(tombstone, None)])
         assert index.newest(b"deleted") is None
+
+
+def test_a_read_during_a_close_does_not_miss_acknowledged_records(tmp_path):
+    with open_log(tmp_path) as log:
+        log.append(b"v", key=b"key")
+        log._end_threads()  # the first step of a close in another thread
+        for read in (log.read_key, log.list_keys):
+            with pytest.raises(Closed):
+                list(read(b"key"))
