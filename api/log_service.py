@@ -84,8 +84,9 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.api.reading.partition_cursor import PartitionCursor
-    from quorumlog.api.reading.tail_readings import TailMessage, TailReadings
+    from quorumlog.api.reading.tail_encoder import TailMessage
+    from quorumlog.api.reading.tail_stream import TailServices
+    from quorumlog.broker.following.cursor import PartitionCursor
 
 _REFUSALS: Final = (
     HistoryLost,
@@ -140,10 +141,10 @@ class LogService:
         self._messages: TurnCache[tuple[int, int], tuple[Fetched, FetchMessage]] = TurnCache()
 
     @cached_property
-    def _tails(self) -> "TailReadings":
-        from quorumlog.api.reading.tail_readings import TailReadings
+    def _tails(self) -> "TailServices":
+        from quorumlog.api.reading.tail_stream import TailServices
 
-        return TailReadings(self._broker, self._rates, self._limits)
+        return TailServices(self._broker, self._gate, self._rates, self._limits)
 
     async def Produce(
         self, request: quorumlog_pb2.ProduceRequest, caller: Caller
@@ -227,7 +228,7 @@ class LogService:
             stream = holds.SubscriptionHolds(self._memory, scope=duplex)
             return self._consume(request, TopicId(request.topic_id), caller, stream)
 
-        return TailStream(self._tails, duplex, consume, self._memory).responses()
+        return TailStream(self._tails, duplex, consume, caller).responses()
 
     def ConsumeSelected(
         self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], caller: Caller
@@ -244,7 +245,7 @@ class LogService:
         caller: Caller,
         stream: holds.StreamHolds,
     ) -> AsyncGenerator[FetchMessage]:
-        """The responses of a Consume call, or of one reading of Tail calls."""
+        """The responses of a Consume call, or of subscriptions of Tail outside a shared tail."""
         topic, rates, heartbeat_s = request.topic, self._rates, self._limits.heartbeat_s
         max_bytes = self._limits.response_bytes(request.max_bytes)
         wait_s = heartbeat_s if request.follow else 0.0
@@ -629,7 +630,7 @@ class LogService:
         topic_id: TopicId,
         allow_follower: bool = False,
     ) -> "PartitionCursor":
-        from quorumlog.api.reading.partition_cursor import PartitionCursor
+        from quorumlog.broker.following.cursor import PartitionCursor
 
         broker, topic, partition = self._broker, request.topic, request.partition
         start = start_of(request.start)
@@ -639,7 +640,14 @@ class LogService:
             offset = (await broker.find_offset(topic, partition, start, topic_id)).offset
         wanted = ReadFilter.in_request(request)
         return PartitionCursor(
-            broker, topic, partition, topic_id, offset, request.methods, wanted, allow_follower
+            broker,
+            topic,
+            partition,
+            topic_id,
+            offset,
+            allow_follower=allow_follower,
+            methods=request.methods,
+            wanted=wanted,
         )
 
     def _message_of(self, fetch: Fetched, cursor: "PartitionCursor") -> FetchMessage:

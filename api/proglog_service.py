@@ -23,15 +23,14 @@ from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.following.cursor import PartitionCursor
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.response_memory import (
     CallHold,
     Hold,
 )
-from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import (
-    NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
     QuorumlogError,
@@ -104,8 +103,7 @@ class ProglogService:
         topic_id = await self._ensure_topic()
         with holds.until_sent(self._broker.response_memory, caller) as hold:
             while True:
-                read = partial(self._fetch, topic_id, hold, offset)
-                fetch = await hold.read(read, offset, max_bytes, 0.0)
+                fetch = await self._cursor_at(topic_id, offset).read(hold, max_bytes, 0.0)
                 # The first attempt decodes no other record of the batch.
                 for end in (offset + 1, None):
                     for records in fetched_slices(fetch, offset, end):
@@ -125,12 +123,11 @@ class ProglogService:
         await self._ensure_topic()
         # If the topic is deleted and created again, these offsets have other records.
         topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
-        memory, limits = self._broker.response_memory, self._limits
+        memory = self._broker.response_memory
         unsent: deque[proglog_pb2.ConsumeResponse] = deque()
         while True:
             with CallHold(memory, kind="plain") as hold:
-                read = partial(self._fetch_from, topic_id, hold, offset)
-                fetch = await hold.read(read, offset, limits.fetch_bytes, limits.heartbeat_s)
+                fetch = await self._read_from(self._cursor_at(topic_id, offset), hold)
                 slices, next_offset = await held_slices(memory, hold, fetch, offset)
                 del fetch
                 if not slices:
@@ -171,27 +168,20 @@ class ProglogService:
             outcome = refused(error)
         return outcome, (DEFAULT_TOPIC, PARTITION), 0, len(request.record.value), perf_counter()
 
-    async def _fetch(
-        self, topic_id: TopicId, hold: Hold, offset: int, max_bytes: int, wait_s: float
-    ) -> Fetch:
-        place = (DEFAULT_TOPIC, PARTITION, offset, max_bytes, wait_s)
-        try:
-            return await self._broker.fetch(
-                *place, allow_follower=True, topic_id=topic_id, methods=NO_METHODS, hold=hold
-            )
-        except NotLeader:  # this node has no replica
-            return await self._relay.fetch(*place, topic_id, hold=hold)
+    def _cursor_at(self, topic_id: TopicId, offset: int) -> PartitionCursor:
+        place = (DEFAULT_TOPIC, PARTITION, topic_id, offset)
+        return PartitionCursor(self._broker, *place, leaders=self._relay, allow_follower=True)
 
-    async def _fetch_from(
-        self, topic_id: TopicId, hold: Hold, offset: int, max_bytes: int, wait_s: float
-    ) -> Fetch:
-        """Fetch from ``offset``. If that is beyond the end, wait for the next records."""
+    async def _read_from(self, cursor: PartitionCursor, hold: Hold) -> Fetch:
+        """If the cursor is beyond the end, wait for the next records."""
+        read = partial(cursor.read, hold, self._limits.fetch_bytes, self._limits.heartbeat_s)
         try:
-            return await self._fetch(topic_id, hold, offset, max_bytes, wait_s)
+            return await read()
         except OffsetOutOfRange as error:
-            if offset < error.end:
+            if cursor.offset < error.end:
                 raise
-            return await self._fetch(topic_id, hold, error.end, max_bytes, wait_s)
+            cursor.offset = error.end
+        return await read()
 
     async def _ensure_topic(self) -> TopicId:
         """Create the topic if necessary, and wait until it can be used."""

@@ -22,10 +22,10 @@ from itertools import count
 from typing import Final, TypeVar
 
 from quorumlog.access.callers import Caller
-from quorumlog.api.reading.plain_records import PlainRecords
-from quorumlog.api.reading.shared_tails import SharedTails
+from quorumlog.api.reading.plain_records import PlainEncoder, PlainRecords
 from quorumlog.api.reading.topic_reader import ReadServices, TopicReader
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.following.tails import SharedTails
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
@@ -66,7 +66,8 @@ class RecordsService:
         self._relay = relay
         self._limits = limits or Limits()
         self._requests = count()
-        tails = SharedTails(relay, broker.response_memory, self._limits.heartbeat_s)
+        encoder = PlainEncoder(broker.response_memory)
+        tails = SharedTails(broker, relay, encoder, self._limits.heartbeat_s)
         self.reading = ReadServices(broker, relay, self._limits, tails)
 
     async def Append(self, request: pb.AppendRequest, caller: Caller) -> pb.AppendResponse:

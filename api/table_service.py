@@ -44,10 +44,12 @@ from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.response_memory import Hold
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.log.format.records import content_size
 from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4, too_low
+from quorumlog.partition.values import Fetch
 from quorumlog.permissions.rules import DESCRIBE, GROUP
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -487,13 +489,31 @@ class TableService:
         """Run the tables of this node until this is cancelled."""
         await self._tables.run(
             self._send,
-            self._relay.fetch,
+            self._read_for_queue,
             self._relay.find_offset,
             self._relay.first_of_key,
             self._move_shared,
             self._audit_expiry,
             lambda replica: self._transactions().coordinate(replica),
         )
+
+    async def _read_for_queue(
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        max_bytes: int,
+        wait_s: float,
+        topic_id: TopicId,
+    ) -> Fetch:
+        from quorumlog.broker.following.cursor import PartitionCursor
+
+        broker = self._broker
+        cursor = PartitionCursor(broker, topic, partition, topic_id, offset, leaders=self._relay)
+        # Nested, because a member of JoinGroup may hold memory while it waits for these records.
+        owner = ("queues", topic_id)
+        with Hold(broker.response_memory, owner, kind="queue", purpose="nested") as hold:
+            return await cursor.read(hold, max_bytes, wait_s)
 
     async def _send(self, request: pb.DeliverRequest) -> None:
         """Deliver parts of this node's transactions to the leader of their target."""

@@ -4,8 +4,10 @@ from collections import deque
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from quorumlog.broker.following.tails import Encoder, Tail
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
+    UNCOUNTED_BYTES,
     Hold,
     ResponseMemory,
 )
@@ -80,6 +82,23 @@ class PlainRecords(NamedTuple):
                 return None
             records, _ = records.split(count)
         return records
+
+
+class PlainEncoder(Encoder[PlainRecords]):
+    """The encoder for the shared tails of ``Read`` and ``JoinGroup``."""
+
+    def __init__(self, memory: ResponseMemory) -> None:
+        self._memory = memory
+
+    async def encode(
+        self, tail: Tail[PlainRecords], fetch: Fetch, hold: Hold
+    ) -> PlainRecords | None:
+        slices, next_offset = await held_slices(self._memory, hold, fetch, tail.offset)
+        if not slices:
+            return PlainRecords(tail.source.partition, next_offset)
+        if hold.size_bytes > UNCOUNTED_BYTES:  # they were compressed
+            return None
+        return await take_records(slices, tail.source.partition, SMALL_BYTES)
 
 
 async def held_slices(

@@ -22,9 +22,9 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import suppress
 from typing import Final
 
-from quorumlog.api.reading.partition_cursor import PartitionCursor
 from quorumlog.api.serving.request_reader import RequestReader
-from quorumlog.broker.broker import Broker
+from quorumlog.broker.following.cursor import PartitionCursor
+from quorumlog.broker.following.ports import Partitions
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.response_memory import CallHold, Hold, Purpose
 from quorumlog.broker.translation import NO_METHODS
@@ -49,9 +49,9 @@ wait for the decompression of gigabytes."""
 class SelectionStream:
     """One call of ConsumeSelected. The replica sees it as a ``SelectingReader``."""
 
-    def __init__(self, broker: Broker, limits: Limits, purpose: Purpose = "read") -> None:
+    def __init__(self, partitions: Partitions, limits: Limits, purpose: Purpose = "read") -> None:
         self._purpose = purpose
-        self._broker = broker
+        self._partitions = partitions
         self._limits = limits
         self._selectors: SelectorIndex[None] = SelectorIndex()
         self._selector_bytes = 0
@@ -82,7 +82,7 @@ class SelectionStream:
 
         Also raises what ``Broker.fetch`` and reading ``requests`` raise.
         """
-        memory = self._broker.response_memory
+        memory = self._partitions.response_memory
         async with RequestReader(self._read(requests), self._wakeup, self._leave) as reader:
             while self._begin is None and not reader.done():
                 await self._wakeup.wait()
@@ -154,19 +154,22 @@ class SelectionStream:
     def _join(self, begin: pb.ConsumeSelectedRequest) -> Selections:
         """Register with the replica. It reports only later batches, so all earlier ones are
         read."""
-        topic_id = TopicId(begin.topic_id) or self._broker.metadata.topic_id(begin.topic)
-        partition = self._broker.select(self, begin.topic, begin.partition, topic_id)
+        topic_id = TopicId(begin.topic_id) or self._partitions.metadata.topic_id(begin.topic)
+        hosted = self._partitions.hosted(begin.topic, begin.partition, topic_id)
+        _, stable_offset = hosted.readable
+        partition = hosted.machine.selections
+        partition.join(self, stable_offset)
         for selector in self._selectors:
             partition.selectors.add(selector, self)
         self._partition = partition
         # Selecting needs plain bodies, so no client is spared their translation.
         self._cursor = PartitionCursor(
-            self._broker,
+            self._partitions,
             begin.topic,
             begin.partition,
             topic_id,
             begin.offset,
-            NO_METHODS,
+            methods=NO_METHODS,
             allow_follower=begin.allow_follower,
         )
         self._read_until = partition.offset
@@ -185,7 +188,7 @@ class SelectionStream:
         # Checked after the fetch, whose error is better: it names the new leader.
         if self._is_interrupted:
             raise NotLeader("this node's replica of the partition has changed")
-        async with self._broker.response_memory.converting(len(fetched.data)):
+        async with self._partitions.response_memory.converting(len(fetched.data)):
             batches, offset = await self._selected(bytes(fetched.without_holes(offset)), offset)
         self._cursor.offset = offset
         if offset >= end:

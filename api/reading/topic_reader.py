@@ -1,7 +1,7 @@
 """Reads the partitions of a topic as plain records, for ``Read`` and for the members of groups.
 
 A partition with a backlog has a task, which reads with memory from the node's budget. At its end,
-it waits in ``shared_tails.py`` instead. Either way it has one result ready at a time, and continues
+it waits in a shared tail instead. Either way it has one result ready at a time, and continues
 when that is taken. What a slow caller has not taken can be dropped, and is then read again.
 """
 
@@ -12,9 +12,9 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorumlog.api.reading.plain_records import PlainRecords, held_slices, take_records
-from quorumlog.api.reading.shared_tails import Outcome, SharedTails, Tail
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.leader_relay import LeaderRelay
+from quorumlog.broker.following.cursor import PartitionCursor
+from quorumlog.broker.following.ports import Leaders, Partitions
+from quorumlog.broker.following.tails import Ids, SharedTails, Source, Tail
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.response_memory import (
     SMALL_BYTES,
@@ -27,7 +27,7 @@ from quorumlog.log.format.page_slices import PageSlice
 from quorumlog.partition.values import Latest, Start
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition
-from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.scheduler import CLIENT, Work, defer
 from quorumlog.runtime.tasks import Tasks, Wakeup
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
@@ -42,10 +42,10 @@ _PROGRESS_S: Final = 1.0
 class ReadServices(NamedTuple):
     """What the readers of one node share."""
 
-    broker: Broker
-    relay: LeaderRelay
+    partitions: Partitions
+    leaders: Leaders
     limits: Limits
-    tails: SharedTails
+    tails: SharedTails[PlainRecords]
 
 
 class _Ready(NamedTuple):
@@ -67,35 +67,36 @@ class TopicReader:
         follow: bool,
         wanted: ReadFilter | None = None,
     ) -> None:
-        self._relay = services.relay
+        self.tails: dict[int, Tail[PlainRecords]] = {}
+        """By partition."""
+        self._partitions = services.partitions
+        self._leaders = services.leaders
         self._limits = services.limits
-        self._tails = services.tails
-        self._memory = services.broker.response_memory
+        self._shared_tails = services.tails
+        self._memory = services.partitions.response_memory
+        self._client = CLIENT.get()
         self._topic = topic
         self._topic_id = topic_id
         self._follow = follow
         self._wanted = wanted
-        self._shares_tails = follow and wanted is None
+        self._can_share = follow and wanted is None
         self._unfinished: dict[int, Start | int] = {}
         """Where each partition continues after the records that were taken."""
         self._ends: dict[int, int] = {}
         self._has_dropped = False
         self._reading: dict[int, asyncio.Task[None]] = {}
-        self._waiting: dict[int, Tail] = {}
         self._ready: dict[int, _Ready] = {}
         """In the order of the partitions' turns."""
         self._held_back: list[Callable[[], None]] = []
         """Resumes the partitions that could not read ahead."""
         self._shared = Hold(self._memory)
-        """Counts the ready records that no task holds, as those from shared fetches."""
+        """Counts the ready records that no task holds, as those from shared tails."""
         self._error: Exception | None = None
         self._wakeup = Wakeup()
         self._tasks = Tasks()
 
     def add(self, partition: int, start: Start) -> None:
         self._unfinished[partition] = start
-        if self._shares_tails:
-            self._tails.add_reader(self._topic_id, partition)
         if not self._has_dropped:
             self._start(partition, start)
 
@@ -103,9 +104,8 @@ class TopicReader:
         """Free the records that are not taken, and read nothing until records are asked for."""
         self._has_dropped = True
         self._error = None  # it comes again, after the records before it
-        for tail in self._waiting.values():
-            self._tails.cancel(tail, self._receive)
-        self._waiting.clear()
+        for partition in list(self.tails):
+            self._shared_tails.leave(self, partition)
         self._ready.clear()
         self._held_back.clear()
         self._shared.release()
@@ -127,9 +127,6 @@ class TopicReader:
 
     async def aclose(self) -> None:
         self.drop()
-        if self._shares_tails:
-            for partition in self._unfinished:
-                self._tails.remove_reader(self._topic_id, partition)
         await self._tasks.close()
 
     # -- instead of `take`, for a follower that chooses among the partitions --------------------
@@ -141,12 +138,10 @@ class TopicReader:
         """Stop reading the partition, if it is read, and free its records."""
         if self._unfinished.pop(partition, None) is None:
             return
-        if self._shares_tails:
-            self._tails.remove_reader(self._topic_id, partition)
         if partition in self._reading:
             self._reading.pop(partition).cancel()
-        if partition in self._waiting:
-            self._tails.cancel(self._waiting.pop(partition), self._receive)
+        if partition in self.tails:
+            self._shared_tails.leave(self, partition)
         if partition in self._ready:
             self._count_shared(-self._ready.pop(partition).shared_bytes)
 
@@ -248,26 +243,24 @@ class TopicReader:
 
     # -- the end of a partition ----------------------------------------------------------------
 
-    def _wait_at(self, partition: int, offset: int) -> None:
-        tail = Tail(self._topic, self._topic_id, partition, offset)
-        self._waiting[partition] = tail
-        self._tails.wait(tail, self._receive)
+    def receive(self, tail: Tail[PlainRecords], ids: Ids, records: PlainRecords) -> bool:
+        self._shared_tails.detach(self, tail)
+        resume = partial(self._shared_tails.join, self, ids, tail.source, records.next_offset)
+        self._offer(records, resume, len(records.encoded))
+        return True
 
-    def _receive(self, tail: Tail, outcome: Outcome) -> None:
-        del self._waiting[tail.partition]
-        if outcome is None:
-            self._start(tail.partition, tail.offset)
-        elif isinstance(outcome, Exception):
-            self._fail(tail.partition, outcome)
+    def dismiss(self, tail: Tail[PlainRecords], ids: Ids, error: Exception | None) -> None:
+        if error is None:
+            self._start(tail.source.partition, tail.offset)
         else:
-            resume = partial(self._wait_at, tail.partition, outcome.next_offset)
-            self._offer(outcome, resume, len(outcome.encoded))
+            self._fail(tail.source.partition, error)
 
     # -- a backlog -----------------------------------------------------------------------------
 
     async def _run(self, partition: int, start: Start | int) -> None:
         """An ``int`` is an offset that is known to be valid."""
-        find = partial(self._relay.find_offset, self._topic, partition, topic_id=self._topic_id)
+        CLIENT.set(self._client)  # a shared tail starts tasks for all its readers
+        find = partial(self._leaders.find_offset, self._topic, partition, topic_id=self._topic_id)
         try:
             if not self._follow and partition not in self._ends:
                 self._ends[partition] = await find(Latest())
@@ -278,14 +271,15 @@ class TopicReader:
             self._fail(partition, error)
             return
         if self._follow:
-            self._wait_at(partition, offset)
+            source = Source(self._topic, partition, self._topic_id)
+            self._shared_tails.join(self, {partition: None}, source, offset)
             return
         del self._unfinished[partition]
         if self._is_at_end():
             self._wakeup.notify()
 
     async def _read(self, partition: int, offset: int, end: int | None) -> int:
-        """Read up to ``end``, or until a shared fetch can take over. Returns the next offset."""
+        """Read up to ``end``, or until a shared tail can take over. Returns the next offset."""
         now_s = asyncio.get_running_loop().time
         reported, reported_s = offset, now_s()
         share_bytes = max(_FETCHED_BYTES // len(self._unfinished), _LEAST_FETCH_BYTES)
@@ -295,15 +289,8 @@ class TopicReader:
             with CallHold(self._memory, owner=self, kind="plain") as hold:
                 if is_behind:  # otherwise another node might send records in vain
                     await hold.reserve(max_bytes)
-                place = (self._topic, partition, offset)
-                fetch = partial(
-                    self._relay.fetch,
-                    *place,
-                    topic_id=self._topic_id,
-                    wanted=self._wanted,
-                    hold=hold,
-                )
-                fetched = await hold.read(fetch, offset, max_bytes, self._limits.heartbeat_s)
+                cursor = self._cursor_at(partition, offset)
+                fetched = await cursor.read(hold, max_bytes, self._limits.heartbeat_s)
                 slices, offset = await held_slices(self._memory, hold, fetched, offset, end)
                 is_behind = offset < fetched.high_watermark
                 del fetched
@@ -318,9 +305,13 @@ class TopicReader:
             if offset > reported and is_due:
                 await self._deliver(PlainRecords(partition, offset)).wait()
                 reported, reported_s = offset, now_s()
-            if self._shares_tails and is_small and not is_behind:
+            if self._can_share and is_small and not is_behind:
                 break
         return offset
+
+    def _cursor_at(self, partition: int, offset: int) -> PartitionCursor:
+        place = (self._topic, partition, self._topic_id, offset)
+        return PartitionCursor(self._partitions, *place, leaders=self._leaders, wanted=self._wanted)
 
     async def _deliver_slices(self, slices: deque[PageSlice], partition: int, hold: Hold) -> None:
         # Half, because a response has several copies until it is sent.

@@ -3,12 +3,13 @@
 import asyncio
 import random
 from contextlib import aclosing
+from functools import partial
 
 import pytest
 
 from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
-from quorumlog.errors import NotLeader
+from quorumlog.errors import NotLeader, StorageError
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -130,3 +131,19 @@ async def test_a_wait_for_jobs_ends_with_the_leadership(cluster, client):
         )
         with pytest.raises(NotLeader):
             await outcome_after_cut(cluster, name, tables.queue_of(table).receive(request))
+
+
+@on_nodes(3)
+async def test_a_fenced_follower_ends_and_refuses_waits(cluster, client):
+    await client.create_topic("read", replicas=3)
+    leader = await leader_of(cluster, "read")
+    follower = next(cluster[name] for name in ("n1", "n2") if cluster[name] is not leader)
+    await asyncio.sleep(1)
+    read = partial(follower.broker.fetch, "read", 0, 0, 1024, 10.0, allow_follower=True)
+    waiting = asyncio.create_task(read())
+    await asyncio.sleep(1)
+    follower.may_fail = True
+    follower.broker.hosted("read", 0).replica._fence(StorageError("the disk has failed"))
+    for each in (waiting, read()):
+        with pytest.raises(NotLeader):
+            await asyncio.wait_for(each, 0.1)

@@ -362,7 +362,7 @@ async def test_a_wait_is_not_held_again_after_a_leader_change(api, node, topic, 
 
     waits, fetch = [], node.broker.fetch
     monkeypatch.setattr(node.broker, "fetch", deposed)
-    async with api.open(f"GET /topics/{topic}/follow"):
+    async with api.open(f"GET /topics/{topic}/follow?key=a"):  # a filter has no shared tail
         await until(lambda: len(waits) >= 2)
     assert waits[1] == 0
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.api.reading import tail_readings
+from quorumlog.api.reading import tail_encoder
 from quorumlog.broker.limits import Limits
 from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.control.leaders.leader_balance import BalanceConfig
@@ -126,7 +126,7 @@ def _pacing(seed: int) -> AbstractContextManager[object]:
     if seed % 3:
         return nullcontext()
     return patch.multiple(
-        tail_readings, PACED_CALLS=2, PAUSE_PER_CALL_S=0.01, PAUSE_PER_SLOW_CALL_S=0.05
+        tail_encoder, PACED_CALLS=2, PAUSE_PER_CALL_S=0.01, PAUSE_PER_SLOW_CALL_S=0.05
     )
 
 

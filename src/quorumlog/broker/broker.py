@@ -57,7 +57,6 @@ from quorumlog.partition.keyed_records import KeyedRecordHandler
 from quorumlog.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.partition.produce_queues import ProduceQueues
 from quorumlog.partition.producers import Duplicate, InFlight, unwrapped
-from quorumlog.partition.selections import SelectingReader, Selections
 from quorumlog.partition.transactions import Confirmation
 from quorumlog.partition.uploaded import (
     aborted_of,
@@ -714,7 +713,7 @@ class Broker:
         With ``search``, it may omit the records that this does not ask for.
         Batches are translated if a reader of ``methods`` cannot decode them (``translation.py``).
         A reader that is behind gets only as much as its ``hold`` can take, perhaps nothing.
-        A leader that steps down ends the wait at once.
+        The wait ends at once if the leader steps down, or the replica is closed or fenced.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
@@ -725,23 +724,23 @@ class Broker:
         info = self.metadata.partition(topic, partition, topic_id)
         replica = self._hosted(info) if allow_follower else self._leading(info)
         watermark = replica.high_watermark
+        if not replica.takes_part and offset >= end_for(isolation, replica):
+            raise NotLeader(leader=self._leader_address(info))  # it gets no further records
         if max_wait_s > 0 and end_for(isolation, replica) <= offset <= watermark.value:
             if isolation is _STABLE and aborted_of(replica) is not None:
                 await wait_until_stable(replica, offset, max_wait_s)
             else:
-                await watermark.wait_above(offset, max_wait_s)
+                with suppress(Closed):
+                    await watermark.wait_above(offset, max_wait_s)
+            if not (replica.takes_part if allow_follower else replica.serving):
+                # This raises the reason if the topic was deleted.
+                info = self.metadata.partition(topic, partition, topic_id)
+                raise NotLeader(leader=self._leader_address(info))
             if not allow_follower:
                 self._leading(info)
         return await self.fetcher.fetch(
             replica, offset, max_bytes, wanted, methods, isolation, hold, search
         )
-
-    def count_fetch(
-        self, topic: str, partition: int, topic_id: TopicId, records: int, size_bytes: int
-    ) -> None:
-        """Count the result of a :meth:`fetch` that further clients get. Raises as that does."""
-        group = self.metadata.partition(topic, partition, topic_id).group
-        self.fetcher.count(group, records, size_bytes)
 
     async def time_spans(
         self, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
@@ -758,19 +757,6 @@ class Broker:
         """Raise InvalidArgument unless this node has object storage."""
         if not self._controller.has_bucket:
             raise InvalidArgument(f"local retention needs a bucket, but {NOT_CONFIGURED}")
-
-    def select(
-        self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
-    ) -> Selections:
-        """Add ``reader`` to the selections of this node's replica, which it has to leave again.
-
-        Raises:
-            UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader.
-        """
-        hosted = self.hosted(topic, partition, topic_id)
-        _, stable_offset = hosted.readable
-        hosted.machine.selections.join(reader, stable_offset)
-        return hosted.machine.selections
 
     async def find_offset(
         self,

@@ -220,37 +220,33 @@ class LeaderRelay:
             partition=partition,
             start=pb.Start(offset=offset),
             max_bytes=max_bytes,
-            max_wait_ms=int(max_wait_s * 1000),
             topic_id=topic_id,
             filter=None if wanted is None else wanted._asdict(),
             methods=readable_methods(),
         )
 
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
+
+        def wait_s() -> float:
+            """A whole wait at the next leader could last beyond the time for retries."""
+            return max(max_wait_s - (now_s() - began_s), 0.0)
+
         async def remotely(address: str, limit_s: float) -> Fetch:
+            request.max_wait_ms = int(wait_s() * 1000)
             found = await self._calls.call(address, "Fetch", request, limit_s)
             data = filtered_response(found.batches, found.is_filtered, wanted)
             return Fetch(data, found.next_offset, found.log_start_offset, found.high_watermark)
 
-        fetch_here = partial(
-            self._broker.fetch,
-            topic,
-            partition,
-            offset,
-            max_bytes,
-            max_wait_s,
-            topic_id=topic_id,
-            wanted=wanted,
-            methods=NO_METHODS,
-            hold=hold,
-        )
-
         async def locally() -> Fetch:
+            read = (topic, partition, offset, max_bytes, wait_s())
             try:
-                return await fetch_here()
+                return await self._broker.fetch(
+                    *read, topic_id=topic_id, wanted=wanted, methods=NO_METHODS, hold=hold
+                )
             except Closed:
-                # The replica has closed during the wait. A new lookup tells a deleted topic or a
-                # moved replica from the stop of this node.
-                return await fetch_here()
+                # The next attempt tells a deleted topic from a replica that has moved.
+                raise NotLeader("this node's replica has closed during the read") from None
 
         fetched = await self.at_leader(
             topic, partition, locally, remotely, topic_id, held_s=max_wait_s

@@ -14,13 +14,11 @@ Consumers near the end of the log need no hold. docs/design/read-path.md has the
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
-from dataclasses import replace
 from itertools import count, cycle
 from typing import ClassVar, Final, Literal, Self
 
-from quorumlog.partition.values import Fetch
 from quorumlog.runtime.budgets import DEFAULT_BUDGETS
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
@@ -525,36 +523,13 @@ class Hold:
         self.granted_bytes = 0
         self.keep(0)
 
-    async def read(
-        self,
-        fetch: Callable[[int, float], Awaitable[Fetch]],
-        offset: int,
-        max_bytes: int,
-        wait_s: float,
-        timeout_s: float | None = None,
-    ) -> Fetch:
-        """Return ``fetch(max_bytes, wait_s)``, and keep its memory until :meth:`release`.
-
-        ``fetch`` reads at ``offset``, and passes this hold to ``Broker.fetch``. So a wait for new
-        records holds no memory. After ``timeout_s`` without memory, the result has no records.
-        """
-        self.is_refused = False
-        if self.granted_bytes:
-            max_bytes, wait_s = self.take(max_bytes), 0.0
-        fetched = await fetch(max_bytes, wait_s)
+    def check_grant(self, size_bytes: int) -> None:
+        """Give up a grant that was too small for a batch, if the account has no room for that."""
         memory = self._memory
-        more_bytes = (len(fetched.data) - self.size_bytes) * self.COPIES
+        more_bytes = (size_bytes - self.size_bytes) * self.COPIES
         if more_bytes > 0 and memory.used_bytes + more_bytes > memory.limit_bytes:
-            self.granted_bytes = 0  # the grant was too small for this batch
+            self.granted_bytes = 0
             self.keep(0)
-        # Records from another node, or translated ones, may be large without a grant.
-        if not self.may_keep(len(fetched.data)):
-            fetched = replace(fetched, data=b"", next_offset=offset)
-        if self.is_refused and await self.reserve(max_bytes, timeout_s):
-            fetched = await fetch(self.granted_bytes, 0.0)
-        if self.granted_bytes:
-            self.keep(len(fetched.data))
-        return fetched
 
 
 class CallHold(Hold):

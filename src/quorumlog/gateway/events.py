@@ -36,9 +36,9 @@ class EventCalls:
 
     def __init__(self, client: AsyncClient, services: ReadServices) -> None:
         self._client = client
-        self._broker = services.broker
+        self._partitions = services.partitions
         self._checked_ids: set[str] = set()
-        self._memory = services.broker.response_memory
+        self._memory = services.partitions.response_memory
         self._heartbeat_s = services.limits.heartbeat_s
 
     async def append(self, request: pb.AppendEventsRequest) -> pb.AppendEventsResponse:
@@ -127,7 +127,7 @@ class EventCalls:
     async def _log(self, topic: str) -> AsyncTopicLog:
         """Return a new log. One that calls shared would fail for ever once a recovery has lost an
         event that it has seen. Only the check of the topic is kept, because it costs a call."""
-        metadata = self._broker.metadata
+        metadata = self._partitions.metadata
         if metadata.has_topic(topic):
             topic_id = text_of(metadata.topic_id(topic))
             if topic_id in self._checked_ids:

@@ -76,7 +76,7 @@ class GroupMember:
             await self._member.close()
 
     async def _take_over(self, numbers: set[int]) -> None:
-        topic, metadata = self._topic, self._services.broker.metadata
+        topic, metadata = self._topic, self._services.partitions.metadata
         committed = self._member.committed
 
         def knows_partitions() -> bool:

@@ -101,7 +101,7 @@ class MemberStream:
             checks.number("timeout_ms", timeout_ms, _MIN_TIMEOUT_MS, _MAX_TIMEOUT_MS) / 1000
         )
         self._heartbeat_s = services.limits.heartbeat_s
-        self.memory = services.broker.response_memory
+        self.memory = services.partitions.response_memory
         self.kept_bytes = self.memory.limit_bytes // 4 // MAX_MEMBERS
         """What a slow member may keep while others need the memory."""
         self._hold = CallHold(self.memory)

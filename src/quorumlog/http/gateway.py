@@ -21,6 +21,8 @@ from quorumlog.access.callers import Caller, Credentials
 from quorumlog.access.needs import permission_of
 from quorumlog.access.quotas.connections import peer_at
 from quorumlog.access.quotas.tenants import Tenants
+from quorumlog.broker.following.ports import Leaders, Partitions
+from quorumlog.broker.following.tails import SharedTails
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.http import limits
@@ -32,6 +34,7 @@ from quorumlog.http.responses import encode, json_response
 from quorumlog.http.route import Call, Route
 from quorumlog.http.routes import ROUTES
 from quorumlog.http.sessions import Session
+from quorumlog.http.tails import CallerTails, PageEncoder
 from quorumlog.http.turns import Turns
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
@@ -53,6 +56,8 @@ class Gateway:
         max_record_bytes: int,
         tenants: Tenants,
         admission: AdmissionControl,
+        partitions: Partitions,
+        leaders: Leaders,
     ) -> None:
         """
         Args:
@@ -63,6 +68,7 @@ class Gateway:
         """
         self.quotas = limits.Quotas(connections)
         self._turns = Turns(admission, connections)
+        self._tails = SharedTails(partitions, leaders, PageEncoder(), limits.HOLD_S)
         self._admit = admit
         self._tenants = tenants
         self._max_record_bytes = max_record_bytes
@@ -129,6 +135,7 @@ class Gateway:
                     deadline=deadline,
                     quotas=self.quotas,
                     max_record_bytes=self._max_record_bytes,
+                    tails=CallerTails(self._tails, tenants.gate, Caller(caller)),
                 )
                 read = None if route.reads is None else route.reads(call)
                 if not isinstance(read, str | None):

@@ -11,6 +11,8 @@ CALL_TIMEOUT_S: Final = 10.0
 REQUEST_TIMEOUT_S: Final = 30.0
 """Of a request after its body has arrived, without the time that it asks to wait."""
 MAX_WAIT_S: Final = 30
+HOLD_S: Final = 10.0
+"""The time for which a leader holds one call that waits for records."""
 
 MAX_MEMBERS_BYTES: Final = 256 * 1024
 """Of a body with parameters. A list of all partitions of a topic fits."""
@@ -18,7 +20,7 @@ MAX_MEMBERS_BYTES: Final = 256 * 1024
 MAX_READ_PARTITIONS: Final = 256
 """A cursor has all of them, and must fit into a header."""
 MAX_WAITING_PARTITIONS: Final = 2048
-"""Each is a waiting call at a leader."""
+"""Each may be a waiting call at a leader."""
 
 
 class Quota:

@@ -5,19 +5,22 @@ so a slow caller costs the same with any number of partitions.
 
 The routes that read, search and follow use it. Each partition has a *position*, the next offset to
 read, and a *stop*, at first its end when the request began. :meth:`Reading.records` goes from the
-positions to the stops, and :meth:`Reading.wait` moves the stops when new records arrive.
+positions to the stops, and :meth:`Reading.wait` moves the stops when new records arrive. A few
+new records come from a shared tail (``tails.py``), and all others through the caller's client.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
+from quorumlog.broker.following.tails import Source
+from quorumlog.broker.response_memory import UNCOUNTED_BYTES
 from quorumlog.client.consuming.consumed import LazyRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
-from quorumlog.errors import InvalidArgument, InvalidBatch, OffsetOutOfRange
+from quorumlog.errors import InvalidArgument, InvalidBatch, NotFound, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
-from quorumlog.http.limits import MAX_READ_PARTITIONS
+from quorumlog.http.limits import HOLD_S, MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -36,8 +39,6 @@ _RECORDS_PER_CHECK: Final = 32
 """To ask the scheduler before each small record would slow a replay down."""
 SCAN_S: Final = 1.0
 """A read with a filter ends after this time, even if no record has matched."""
-_HOLD_S: Final = 10.0
-"""The time for which a leader holds one call that waits for records."""
 _PARALLEL: Final = 32
 
 
@@ -66,6 +67,10 @@ class Reading:
         self._around_offset: tuple[str, str] | None = None
         """The text of the cursor without the offset of the partition that is being read."""
         self._waiters: dict[int, asyncio.Task[int]] = {}
+        self._shared: dict[int, FetchedPages] = {}
+        """What shared tails have delivered for the positions: ``UNCOUNTED_BYTES`` at most."""
+        self._has_small_reads = True
+        """A tail would fetch a large batch from another node in vain."""
         self._counted = 0
         """The number of partitions that this request has taken of the node's limit for waiting
         ones."""
@@ -164,14 +169,7 @@ class Reading:
                 # if the page ends here.
                 offset = positions[partition] = positions.pop(partition)
                 self._around_offset = None
-                if not kept_bytes:
-                    await call.reserve(0)  # a stream queues again for each fetch
-                await call.reserve(kept_bytes + MAX_BATCH_BYTES)
-                fetched = await call.pages.batches(
-                    self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id, wanted
-                )
-                if not kept_bytes:  # otherwise the next fetch might wait with those in memory
-                    await call.reserve(_memory_of(fetched))
+                fetched = await self._fetch(partition, offset, kept_bytes, wanted)
                 stop = self._stops[partition]
                 next_offset, end = fetched.next_offset, fetched.high_watermark
                 slices: Iterable[PageSlice] = _slices(fetched, stop)
@@ -195,6 +193,26 @@ class Reading:
                 if wanted is not None and now_s() >= end_s:
                     return
 
+    async def _fetch(
+        self, partition: int, offset: int, kept_bytes: int, wanted: ReadFilter | None
+    ) -> FetchedPages:
+        """Return the next batches, after reserving the memory for them."""
+        call = self._call
+        if not kept_bytes:
+            await call.reserve(0)  # a stream queues again for each fetch
+        fetched = self._shared.pop(partition, None)
+        if fetched is not None and not kept_bytes and _memory_of(fetched) < MAX_BATCH_BYTES:
+            return fetched
+        await call.reserve(kept_bytes + MAX_BATCH_BYTES)
+        if fetched is None:
+            fetched = await call.pages.batches(
+                self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id, wanted
+            )
+            self._has_small_reads = _size_of(fetched) <= UNCOUNTED_BYTES
+        if not kept_bytes:  # otherwise the next fetch might wait with those in memory
+            await call.reserve(_memory_of(fetched))
+        return fetched
+
     def cursor_after(self, record: ConsumedRecord) -> str:
         """Return ``str(self.cursor)`` for the record that :meth:`records` has just returned,
         without formatting all partitions again."""
@@ -214,13 +232,13 @@ class Reading:
         self._call.stack.enter_context(quota.take(len(self.found) - self._counted))
         self._counted = len(self.found)
 
-    async def wait(self, timeout_s: float) -> None:
+    async def wait(self, timeout_s: float, wanted: ReadFilter | None) -> None:
         """Wait until a partition has records after its position, and move its known end."""
         self.prepare_to_wait()
         await self._call.reserve(0)
         waiters = self._waiters
         for partition in self.found.keys() - waiters.keys():
-            waiters[partition] = asyncio.create_task(self._next_end(partition))
+            waiters[partition] = asyncio.create_task(self._next_end(partition, wanted))
         await asyncio.wait(waiters.values(), timeout=timeout_s, return_when="FIRST_COMPLETED")
         for partition in [at for at, waiter in waiters.items() if waiter.done()]:
             end = self._stops[partition] = waiters.pop(partition).result()
@@ -231,12 +249,25 @@ class Reading:
             if not waiter.cancel() and not waiter.cancelled():
                 waiter.exception()  # or asyncio would log it
 
-    async def _next_end(self, partition: int) -> int:
+    async def _next_end(self, partition: int, wanted: ReadFilter | None) -> int:
         """Wait until a partition has records after its position, and return its new end."""
         offset = self.cursor.positions[partition]
-        while (end := await self._end_after(partition, offset, _HOLD_S)) <= offset:
+        if wanted is None and self._has_small_reads:
+            fetched = await self._next_shared(partition, offset)
+            if fetched is not None:
+                if sum(map(_size_of, [fetched, *self._shared.values()])) <= UNCOUNTED_BYTES:
+                    self._shared[partition] = fetched
+                return fetched.high_watermark
+        while (end := await self._end_after(partition, offset, HOLD_S)) <= offset:
             pass
         return end
+
+    async def _next_shared(self, partition: int, offset: int) -> FetchedPages | None:
+        source = Source(self._topic, partition, self.cursor.topic_id)
+        try:
+            return await self._call.tails.next(source, offset)
+        except NotFound:
+            return None  # this node's metadata may be behind, so the client asks the cluster
 
     async def _end_after(self, partition: int, offset: int, wait_s: float) -> int:
         pages = self._call.pages
@@ -268,4 +299,8 @@ def _memory_of(fetched: FetchedPages) -> int:
     if any(head[HEAD_CODEC_AT] for head in heads):
         return MAX_BATCH_BYTES
     # Decoding copies a batch.
-    return min(2 * sum(page.size_bytes for page in fetched.pages), MAX_BATCH_BYTES)
+    return min(2 * _size_of(fetched), MAX_BATCH_BYTES)
+
+
+def _size_of(fetched: FetchedPages) -> int:
+    return sum(page.size_bytes for page in fetched.pages)

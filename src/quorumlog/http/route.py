@@ -24,6 +24,7 @@ from quorumlog.http.limits import MAX_MEMBERS_BYTES, Quotas
 from quorumlog.http.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter
 from quorumlog.http.schemas import Schema
 from quorumlog.http.sessions import Session
+from quorumlog.http.tails import CallerTails
 from quorumlog.net.http_server.messages import Request
 from quorumlog.net.http_server.preconditions import Preconditions
 from quorumlog.permissions.rules import TABLE, TOPIC
@@ -57,6 +58,7 @@ class Call:
     deadline: asyncio.Timeout
     quotas: Quotas
     max_record_bytes: int
+    tails: CallerTails
 
     def __getitem__(self, parameter: Parameter[T]) -> T:
         return cast(T, self.arguments[parameter])

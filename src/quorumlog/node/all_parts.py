@@ -23,7 +23,6 @@ import quorumlog.api.permissions_service
 import quorumlog.api.proglog_service
 import quorumlog.api.quotas_service
 import quorumlog.api.reading.selection_stream
-import quorumlog.api.reading.tail_readings
 import quorumlog.api.reading.tail_stream
 import quorumlog.api.records_service
 import quorumlog.api.serving.wire_fields

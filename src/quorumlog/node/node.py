@@ -595,6 +595,8 @@ class Node(KeepsFormerNames):
                 config.max_record_bytes,
                 self._server.services.tenants,
                 self._broker.admission,
+                self._broker,
+                self._server.services.records.reading.leaders,
             )
 
         paths = HttpPaths(

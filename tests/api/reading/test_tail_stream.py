@@ -8,7 +8,7 @@ import pytest
 
 from quorumlog.access.callers import LOCAL_CALLER
 from quorumlog.api.log_service import LogService
-from quorumlog.api.reading import tail_readings, tail_stream
+from quorumlog.api.reading import tail_encoder, tail_stream
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -210,7 +210,7 @@ async def test_a_pass_sends_at_once_and_never_overtakes_a_message_that_waits(cal
 def test_a_message_is_what_protobuf_would_decode():
     deliveries = [([0], b""), ([1, 300, 20_000, (1 << 64) - 1], b"a"), ([2], bytes(20_000))]
     expected = [{"ids": ids, "response": response} for ids, response in deliveries]
-    encoded = tail_readings.TailMessage(deliveries).SerializeToString()
+    encoded = tail_encoder.TailMessage(deliveries).SerializeToString()
     assert pb.TailResponse.FromString(encoded) == pb.TailResponse(deliveries=expected)
 
 
@@ -342,21 +342,35 @@ async def test_a_call_that_does_not_read_stops_no_other_and_misses_nothing(calls
     assert received == values
 
 
-async def test_each_call_reads_for_itself_once_there_is_a_quota(cluster, reads, calls):
+async def test_calls_within_their_quota_share_a_read(cluster, reads, calls):
     limits = [{"name": "read_bytes_s", "value": 1 << 30}]
     await cluster.propose(set_quota={"subject": "prefix:t", "limits": limits})
     for offset, value in enumerate((b"b", b"c"), 1):
         await calls[0].append(value)
         assert [await each.read() for each in calls] == [[(at, [value])] for at in range(3)]
         await settle()
-        assert reads.count(offset) == 3 + (offset == 1)  # the shared read is dropped
+        assert reads.count(offset) == 1
+
+
+async def test_calls_beyond_their_quota_wait_and_miss_nothing(cluster, calls):
+    limits = [{"name": "read_bytes_s", "value": 1024}]
+    await cluster.propose(set_quota={"subject": "prefix:t", "limits": limits})
+    now_s = asyncio.get_running_loop().time
+    began_s = now_s()
+    for value in (b"b" * 900, b"c" * 900):
+        await calls[0].append(value)
+        for each in calls:
+            while not (values := [it for _, some in await each.read() for it in some]):
+                pass
+            assert values == [value]
+    assert now_s() - began_s > 3  # in virtual time: five responses, less a burst of one second
 
 
 async def test_many_calls_get_commits_together_and_a_new_call_joins_them(
     cluster, reads, calls, monkeypatch
 ):
-    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
-    monkeypatch.setattr(tail_readings, "PAUSE_PER_SLOW_CALL_S", 1.0)
+    monkeypatch.setattr(tail_encoder, "PACED_CALLS", 3)
+    monkeypatch.setattr(tail_encoder, "PAUSE_PER_SLOW_CALL_S", 1.0)
     now_s = asyncio.get_running_loop().time
     began_s = now_s()
     await calls[0].append(b"b")
@@ -380,9 +394,9 @@ async def test_the_pause_is_shorter_for_calls_that_send_at_once(calls, monkeypat
         await call.read()
         return await call.read()
 
-    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
-    monkeypatch.setattr(tail_readings, "PAUSE_PER_CALL_S", 0.1)
-    monkeypatch.setattr(tail_readings, "PAUSE_PER_SLOW_CALL_S", 1.0)
+    monkeypatch.setattr(tail_encoder, "PACED_CALLS", 3)
+    monkeypatch.setattr(tail_encoder, "PAUSE_PER_CALL_S", 0.1)
+    monkeypatch.setattr(tail_encoder, "PAUSE_PER_SLOW_CALL_S", 1.0)
     readers = asyncio.gather(*map(read_twice, calls[1:]))
     await settle()
     now_s = asyncio.get_running_loop().time
@@ -394,7 +408,7 @@ async def test_the_pause_is_shorter_for_calls_that_send_at_once(calls, monkeypat
 
 
 async def test_paced_calls_share_a_message_only_if_their_ids_are_equal(calls, monkeypatch):
-    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
+    monkeypatch.setattr(tail_encoder, "PACED_CALLS", 3)
     calls[1].requests.put_nowait(pb.TailRequest(id=1))
     calls[1].subscribe(0, offset=1)
     await settle()

@@ -154,7 +154,7 @@ async def read(call: Call) -> object:
                 call.request.exchange.end_with_caller()
                 call.begin_long_wait(end_s + REQUEST_TIMEOUT_S)
                 has_waited = True
-            await reading.wait(end_s - now())
+            await reading.wait(end_s - now(), wanted)
         async with aclosing(reading.records(PAGE_BYTES, wanted)) as records:
             async for record in records:
                 has_records = True
@@ -311,7 +311,7 @@ async def follow(call: Call) -> NoReturn:
             async for record in records:
                 await call.events.add_encoded(reading.cursor_after(record), encoded(record))
         await call.events.flush()
-        await reading.wait(heartbeat_s - now())
+        await reading.wait(heartbeat_s - now(), wanted)
         if now() >= heartbeat_s:
             await call.events.heartbeat(str(reading.cursor))
             await reading.add_new_partitions()
