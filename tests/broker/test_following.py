@@ -145,12 +145,22 @@ async def test_a_transaction_holds_back_later_records_and_an_abort_skips_its_off
     await scene.expect([0, 1, 4, 6])
 
 
-async def test_a_deletion_ends_the_wait_and_only_a_queue_begins_a_new_topic(scene):
+async def test_a_deletion_ends_the_wait_with_its_reason(scene):
     await scene.follow()
     await scene.delete()
-    await scene.expect({"UNKNOWN_TOPIC"}, Tail={ENDED}, queue=[0])
+    await scene.expect({"UNKNOWN_TOPIC"}, Tail={ENDED})
+
+
+async def test_no_reader_keeps_its_offset_in_a_recreated_topic(scene):
+    def has_begun_again(follower):
+        return follower.protocol == "queue" and follower.offsets == [0, 0, 1]
+
+    await scene.follow()
+    await scene.delete()
     await scene.create()
-    await scene.expect({"UNKNOWN_TOPIC"}, Tail={ENDED}, queue=[0, 0])
+    await scene.append()
+    await until(lambda: all(each.end or has_begun_again(each) for each in scene.followers))
+    assert all(each.offsets == [0] or has_begun_again(each) for each in scene.followers)
 
 
 async def test_a_new_leader_is_found_by_the_node_or_left_to_the_client(scene):

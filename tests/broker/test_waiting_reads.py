@@ -137,7 +137,7 @@ async def test_a_wait_for_jobs_ends_with_the_leadership(cluster, client):
 async def test_a_fenced_follower_ends_and_refuses_waits(cluster, client):
     await client.create_topic("read", replicas=3)
     leader = await leader_of(cluster, "read")
-    follower = next(cluster[name] for name in ("n1", "n2") if cluster[name] is not leader)
+    follower = next(node for node in cluster.nodes.values() if node is not leader)
     await asyncio.sleep(1)
     read = partial(follower.broker.fetch, "read", 0, 0, 1024, 10.0, allow_follower=True)
     waiting = asyncio.create_task(read())

@@ -333,7 +333,7 @@ async def test_a_read_can_wait_for_a_record(api, topic, waiting):
     assert (await page)["partitions"] == [{"partition": 0, "next": 1, "start": 0, "end": 1}]
 
 
-async def test_a_wait_receives_no_records(api, client, topic, waiting, monkeypatch):
+async def test_a_wait_receives_no_large_records(api, client, topic, waiting, monkeypatch):
     """They would be outside the limit of memory, with a batch for each waiting partition."""
 
     async def counted(*arguments, **options):
@@ -345,8 +345,8 @@ async def test_a_wait_receives_no_records(api, client, topic, waiting, monkeypat
     monkeypatch.setattr(FetchCalls, "pages", counted)
     async with api.open(f"GET /topics/{topic}/follow") as stream:
         await until(lambda: waiting)
-        await api(f"POST /topics/{topic}/records", b"a")
-        assert (await stream.event()).data["value"] == "a"
+        await api(f"POST /topics/{topic}/records", b"a" * 70_000)
+        assert (await stream.event()).data["value"] == "a" * 70_000
     assert len(batches) == 1
 
 

@@ -69,8 +69,8 @@ class Reading:
         self._waiters: dict[int, asyncio.Task[int]] = {}
         self._shared: dict[int, FetchedPages] = {}
         """What shared tails have delivered for the positions: ``UNCOUNTED_BYTES`` at most."""
-        self._has_small_reads = True
-        """A tail would fetch a large batch from another node in vain."""
+        self._can_share = True
+        """False with a filter, and after a large read: a tail would fetch the next one in vain."""
         self._counted = 0
         """The number of partitions that this request has taken of the node's limit for waiting
         ones."""
@@ -208,7 +208,7 @@ class Reading:
             fetched = await call.pages.batches(
                 self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id, wanted
             )
-            self._has_small_reads = _size_of(fetched) <= UNCOUNTED_BYTES
+            self._can_share = wanted is None and _size_of(fetched) <= UNCOUNTED_BYTES
         if not kept_bytes:  # otherwise the next fetch might wait with those in memory
             await call.reserve(_memory_of(fetched))
         return fetched
@@ -236,9 +236,11 @@ class Reading:
         """Wait until a partition has records after its position, and move its known end."""
         self.prepare_to_wait()
         await self._call.reserve(0)
+        if wanted is not None:
+            self._can_share = False
         waiters = self._waiters
         for partition in self.found.keys() - waiters.keys():
-            waiters[partition] = asyncio.create_task(self._next_end(partition, wanted))
+            waiters[partition] = asyncio.create_task(self._next_end(partition))
         await asyncio.wait(waiters.values(), timeout=timeout_s, return_when="FIRST_COMPLETED")
         for partition in [at for at, waiter in waiters.items() if waiter.done()]:
             end = self._stops[partition] = waiters.pop(partition).result()
@@ -249,10 +251,10 @@ class Reading:
             if not waiter.cancel() and not waiter.cancelled():
                 waiter.exception()  # or asyncio would log it
 
-    async def _next_end(self, partition: int, wanted: ReadFilter | None) -> int:
+    async def _next_end(self, partition: int) -> int:
         """Wait until a partition has records after its position, and return its new end."""
         offset = self.cursor.positions[partition]
-        if wanted is None and self._has_small_reads:
+        if self._can_share:
             fetched = await self._next_shared(partition, offset)
             if fetched is not None:
                 if sum(map(_size_of, [fetched, *self._shared.values()])) <= UNCOUNTED_BYTES:
