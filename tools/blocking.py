@@ -123,6 +123,10 @@ TRANSLATED: Final = (
     Twin("projections.runner.ProjectionRunner", "projections.aio.AsyncProjectionRunner"),
 )
 DOCSTRINGS_ONLY: Final = (
+    Twin(
+        "client.blocking.consumer.SyncStandaloneSource",
+        "client.consuming.standalone.StandaloneSource",
+    ),
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
     Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
@@ -132,8 +136,8 @@ DOCSTRINGS_ONLY: Final = (
 
 _READS: Final = ("__anext__", "batches", "next_batch", "getmany", "is_stopped")
 ITERATION: Final = {
-    "SyncRecordSource": _READS,
-    "SyncGroupConsumer": (*_READS, "__aiter__", "_next_batch"),
+    "SyncRecordSource": (*_READS, "_next_batch"),
+    "SyncGroupConsumer": (*_READS, "__aiter__"),
 }
 """The only methods that are translated for these copies. The function ``_seconds`` of their module
 checks timeouts: in the wrapper of ``checks_arguments``, a signal handler could drop a result."""
@@ -192,7 +196,6 @@ DIFFERENT: Final = {
     "ProjectionRunner.stop",
     "ProjectionRunner.wait_for",
     "SyncGroupConsumer.close",
-    "SyncGroupConsumer.work",
     "SyncProducer.abort",
     "SyncProducer.produce",
     "SyncProducer.send_many",
@@ -266,10 +269,9 @@ def generated(module: str) -> str:
             _replace_after_mark(lines, kind, list(_translated_methods(twin, not_generated)))
             imports |= _origins(_split(twin.original)[0])
         elif twin in TWINS:
-            not_generated.update(_inherited(module, kind))
             iteration = ITERATION.get(kind.name, ())
             translated = list(_translated_methods(twin, not_generated)) if iteration else []
-            not_generated.update(iteration)
+            not_generated.update(iteration, _inherited(module, kind))
             missing = [name for name in originals if name not in not_generated]
             if twin.inner:
                 direct = DIRECT.get(kind.name, ())

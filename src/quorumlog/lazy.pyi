@@ -25,6 +25,7 @@ from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.events.topic_store import AsyncTopicEventStore
 from quorumlog.client.groups.admin import Group, Kind, SyncGroup
 from quorumlog.client.groups.consumer import Callback, GroupConsumer
+from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.producing.deduplication import AppendedOnce
@@ -123,6 +124,7 @@ __all__ = [
     "Table",
     "Tls",
     "TopicEventStore",
+    "TopicPartition",
     "TracerProvider",
     "V",
     "async_scoped_session",

@@ -88,6 +88,10 @@ def _consumers(client: Any, name: str) -> None:
     with client.consumer(name, end=3, partitions=[0], since=PAST, before=FUTURE) as consumer:
         assert _values(consumer) == [b"b", b"c"]
     with client.consumer(name, partitions=[0], checkpoint="c", fencing_token=7) as consumer:
+        consumer.pause(partition=0)
+        consumer.seek(partition=0, start=3)
+        consumer.resume(partition=0)
+        assert consumer.position(partition=0) == 3
         consumer.pause(0)
         consumer.seek(0, 4)
         consumer.resume(0)
@@ -140,6 +144,8 @@ def _groups(client: Any, name: str) -> None:
         )
     with client.group_consumer([name], name + "-i", start=1, instance="i") as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"b"]
+    with client.multi_topic_consumer([name], group=name + "-m", auto_commit_s=LONG_S) as consumer:
+        assert len(consumer.getmany(LONG_S, max_records=1)) == 1
     with client.queue(name, name + "-q", start=PAST) as queue:
         queue.get(LONG_S).retry_later(delay_s=0.0)
         queue.get(LONG_S).release(delay_s=LONG_S)

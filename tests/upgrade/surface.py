@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from enum import EnumType
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, get_overloads
 
 import click
 from google.protobuf.descriptor import Descriptor, FileDescriptor
@@ -82,6 +82,18 @@ def public_objects() -> dict[str, Any]:
         if module := _module(package):
             objects |= {f"{package}.{name}": getattr(module, name) for name in module.__all__}
     return objects
+
+
+def overloads() -> dict[str, list[list[str] | None]]:
+    """The forms of the methods that take ``*arguments``, and name these in their overloads."""
+    parameters, objects = _python()
+    return {
+        path: [_parameters(each) for each in get_overloads(member)]
+        for name, kind in objects.items()
+        if isinstance(kind, type)
+        for path, member in _members(name, kind)
+        if "*arguments" in (parameters[path] or ()) and get_overloads(member)
+    }
 
 
 def _python() -> tuple[dict[str, list[str] | None], dict[str, Any]]:

@@ -11,7 +11,7 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from upgrade.served_surface import served_surface
-from upgrade.surface import calls_in, surface
+from upgrade.surface import calls_in, overloads, surface
 
 _RELEASED = {
     path.stem.removeprefix("surface-"): json.loads(path.read_text())
@@ -26,6 +26,8 @@ _INTERNAL = {"Producer.reported"}
 """Only other parts of the client called it. Release 0.2 does not have it."""
 _RECORDED_BY_MISTAKE = {"Lock", "Lock.release"}
 """The file lock of ``ports.py``, which no call returns. It was taken for ``coordination.Lock``."""
+_NO_LONGER_KEYWORD_ONLY = {("getmany", "max_records")}
+"""Members of groups have always taken it by position, and all consumers have one signature."""
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +62,11 @@ def breaks(released, present, *, is_newest):
         yield from (("must be keyword-only", name) for name in now if name not in before)
 
 
+def fewest_breaks(released, forms, release):
+    """One of the present forms of a call must take all released calls."""
+    return min((list(breaks(released, it, is_newest=release == _NEWEST)) for it in forms), key=len)
+
+
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [
@@ -79,17 +86,21 @@ def test_the_comparison_notices_each_kind_of_change(changed, expected):
 @pytest.mark.parametrize("release", _RELEASED)
 def test_python_names_and_arguments_of_the_release_are_unchanged(release, present):
     released, now = _RELEASED[release]["python"], present["python"]
+    forms = overloads()
     # A class that calls return may have been exported or renamed since.
     renamed = {"quorumlog.Async": "", "quorumlog.": "", "MaintenanceReport": "HousekeepingReport"}
     for new, old in renamed.items():
         now = {name.replace(new, old): each for name, each in now.items()} | now
+        forms = {name.replace(new, old): each for name, each in forms.items()} | forms
     assert sorted(released.keys() - now.keys() - _INTERNAL - _RECORDED_BY_MISTAKE) == []
     moved = _MOVED_IN_0_2 if release == "0.1" else {}
     found = [
         f"{name}: {argument} {problem}"
         for name, parameters in released.items()
         if parameters is not None and now.get(name) is not None
-        for problem, argument in breaks(parameters, now[name], is_newest=release == _NEWEST)
+        for problem, argument in fewest_breaks(parameters, forms.get(name, [now[name]]), release)
+        if (name.rpartition(".")[2], argument) not in _NO_LONGER_KEYWORD_ONLY
+        or problem != "must be keyword-only"
         if problem != "has moved" or argument not in moved.get(name, ())
     ]
     assert found == []

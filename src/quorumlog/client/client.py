@@ -59,7 +59,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.consumer import ConsumerOptions
-    from quorumlog.client.consuming.record_source import Wakeup
+    from quorumlog.client.consuming.wakeup import Wakeup
     from quorumlog.client.events.dead_letters import DeadLetterFinder
     from quorumlog.coordination.ports import TablePort
 
@@ -640,29 +640,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 closed after ``stop``.
         """
         from quorumlog.client.consuming.consumer import ConsumerOptions
-        from quorumlog.client.consuming.record_source import Wakeup
+        from quorumlog.client.consuming.wakeup import Wakeup
         from quorumlog.log.filtering.read_filter import ReadFilter
 
         read_filter = ReadFilter.of(since, before, key, contains)
         if group is not None:
-            if read_filter is not None:
-                raise InvalidArgument(
-                    "the members of a group share their committed offsets, so they read all "
-                    "records: omit since, before, key and contains, or use a checkpoint"
-                )
-            own = (
-                partitions,
-                None if end == "latest" else end,
-                checkpoint,
-                fencing_token,
-                topic_id,
-            )
-            if isinstance(start, Mapping) or any(each is not None for each in own):
-                raise InvalidArgument(
-                    "a group assigns its partitions and stores its committed offsets: omit "
-                    "partitions, checkpoint, fencing_token and topic_id, pass one start, and no "
-                    "other end than 'latest'"
-                )
+            own = partitions, checkpoint, fencing_token, topic_id
+            start = _start_of_group(start, end, read_filter, own)
             return self.group_consumer(
                 topic,
                 group,
@@ -764,6 +748,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             ),
             follow,
             has_on_revoked=on_revoked is not None,
+            topic=topics if isinstance(topics, str) and not topics.endswith("*") else "",
         )
         member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
         return GroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
@@ -819,6 +804,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         return await list_groups(self._groups)
 
+    @overload
     def multi_topic_consumer(
         self,
         topics: Sequence[str],
@@ -837,7 +823,44 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "lazy.MultiTopicConsumer[V]":
+    ) -> "lazy.MultiTopicConsumer[V]": ...
+
+    @overload
+    def multi_topic_consumer(
+        self,
+        topics: Sequence[str],
+        *,
+        group: str,
+        start: Literal["earliest", "latest"] | datetime = "earliest",
+        end: Literal["latest"] | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
+    ) -> "lazy.GroupConsumer[V]": ...
+
+    def multi_topic_consumer(
+        self,
+        topics: Sequence[str],
+        *,
+        start: Literal["earliest", "latest"] | datetime = "earliest",
+        end: Literal["latest"] | datetime | None = None,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+        key: bytes | str | None = None,
+        contains: bytes | str | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        checkpoint: str | None = None,
+        fencing_token: int | None = None,
+        codec: Codec[V] | None = None,
+        group: str | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
+    ) -> "lazy.MultiTopicConsumer[V] | lazy.GroupConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
@@ -858,6 +881,21 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 "start and end must be 'earliest', 'latest' or a datetime, because an offset "
                 "belongs to one topic: use `seek` for offsets"
             )
+        read_filter = ReadFilter.of(since, before, key, contains)
+        if group is not None:
+            return self.group_consumer(
+                topics,
+                group,
+                start=_start_of_group(start, end, read_filter, (checkpoint, fencing_token)),
+                follow=follow and end is None,
+                auto_commit_s=DEFAULT_AUTO_COMMIT_S
+                if auto_commit_s == "default"
+                else auto_commit_s,
+                max_bytes=max_bytes,
+                prefetch_bytes=prefetch_bytes,
+                retry_timeout_s=retry_timeout_s,
+                codec=codec,
+            )
         options = ConsumerOptions(
             follow,
             max_bytes,
@@ -868,7 +906,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             end=end,
             codec=codec,
             fencing_token=fencing_token,
-            read_filter=ReadFilter.of(since, before, key, contains),
+            read_filter=read_filter,
             commits_at_stop=_commits_at_stop(auto_commit_s),
         )
         calls = self._reader_services.leader_calls
@@ -1050,6 +1088,25 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.client.tables import ClusterTable
 
         return ClusterTable(self._table_calls, name)
+
+
+def _start_of_group(
+    start: Start | Mapping[int, Start], end: object, read_filter: object, own: Sequence[object]
+) -> Start:
+    """Return ``start``, or raise InvalidArgument for an option that a member cannot have."""
+    if read_filter is not None:
+        raise InvalidArgument(
+            "the members of a group share their committed offsets, so they read all "
+            "records: omit since, before, key and contains, or use a checkpoint"
+        )
+    has_own = any(each is not None for each in own)
+    if isinstance(start, Mapping) or has_own or end not in (None, "latest"):
+        raise InvalidArgument(
+            "a group assigns its partitions and stores its committed offsets: omit "
+            "partitions, checkpoint, fencing_token and topic_id, pass one start, and no "
+            "other end than 'latest'"
+        )
+    return start
 
 
 def _commits_at_stop(auto_commit_s: object) -> bool:

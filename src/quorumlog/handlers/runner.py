@@ -383,7 +383,7 @@ class RecordRunner:
             return False
         confirmed_count = max(call.outputs.finished_count() * call.input_size, call.committed_count)
         for run in call.in_window(confirmed_count, call.handled_count):
-            self._source.window.partitions[run.partition].unconfirmed.update(run.offsets)
+            self._source.window.mark_unconfirmed(run.partition, run.offsets)
         return True
 
     async def _wait_for_outputs(self, call: Call) -> None:
@@ -422,7 +422,7 @@ class RecordRunner:
         ends the work they keep their lanes, so that no later record overtakes them."""
         backlog, handled_count = self._backlog, call.handled_count
         for run in call.in_window(handled_count, call.begun_count):
-            self._source.window.partitions[run.partition].spent.update(run.offsets)
+            self._source.window.mark_spent(run.partition, run.offsets)
         self._notify()
         was_retry = lot.due_s > -inf
         step = _Step.CONTINUE if call.error is None else await self._judge(lot, call, call.error)

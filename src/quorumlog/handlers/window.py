@@ -6,7 +6,7 @@ It knows nothing of handlers, tasks or time.
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Container, Hashable, Iterator, Sequence
+from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
@@ -141,6 +141,14 @@ class Window:
             own.finished_end = max(own.finished_end, offsets[-1] + 1)
             own.remove(offsets)
             self._note_removal(partition, own, *before)
+
+    def mark_spent(self, partition: Hashable, offsets: Iterable[int]) -> None:
+        """These unfinished records have to be decoded again for their next call."""
+        self.partitions[partition].spent.update(offsets)
+
+    def mark_unconfirmed(self, partition: Hashable, offsets: Iterable[int]) -> None:
+        """The handlers of these records have returned, and their outputs are not acknowledged."""
+        self.partitions[partition].unconfirmed.update(offsets)
 
     def truncate(self, partition: Hashable, end: int) -> None:
         """Forget the records from offset ``end`` on."""

@@ -1140,6 +1140,7 @@ class Client(Coordinator):
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         return self._background.run(self._client.list_groups())
 
+    @overload
     def multi_topic_consumer(
         self,
         topics: Sequence[str],
@@ -1158,7 +1159,44 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
         auto_commit_s: Literal["default"] | None = "default",
-    ) -> "lazy.SyncMultiTopicConsumer[V]":
+    ) -> "lazy.SyncMultiTopicConsumer[V]": ...
+
+    @overload
+    def multi_topic_consumer(
+        self,
+        topics: Sequence[str],
+        *,
+        group: str,
+        start: Literal["earliest", "latest"] | datetime = "earliest",
+        end: Literal["latest"] | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
+    ) -> "lazy.SyncGroupConsumer[V]": ...
+
+    def multi_topic_consumer(
+        self,
+        topics: Sequence[str],
+        *,
+        start: Literal["earliest", "latest"] | datetime = "earliest",
+        end: Literal["latest"] | datetime | None = None,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+        key: bytes | str | None = None,
+        contains: bytes | str | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        checkpoint: str | None = None,
+        fencing_token: int | None = None,
+        codec: Codec[V] | None = None,
+        group: str | None = None,
+        auto_commit_s: float | Literal["default"] | None = "default",
+    ) -> "lazy.SyncMultiTopicConsumer[V] | lazy.SyncGroupConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
@@ -1168,7 +1206,8 @@ class Client(Coordinator):
         The other arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
         """
         check_running("this client")
-        made = self._client.multi_topic_consumer(
+        make: Any = self._client.multi_topic_consumer  # no overload has all arguments
+        made = make(
             topics,
             start=start,
             end=end,
@@ -1183,11 +1222,17 @@ class Client(Coordinator):
             checkpoint=checkpoint,
             fencing_token=fencing_token,
             codec=codec,
+            group=group,
             auto_commit_s=auto_commit_s,
         )
         from quorumlog.client.blocking.consumer import SyncMultiTopicConsumer
+        from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 
-        return SyncMultiTopicConsumer(made, self._background)
+        if isinstance(made, MultiTopicConsumer):
+            return SyncMultiTopicConsumer(made, self._background)
+        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+
+        return SyncGroupConsumer(made, self._background)
 
     def fetch(
         self,

@@ -7,11 +7,12 @@ follow the rules of ``runtime/cursor.py``, so an exception of a signal handler l
 
 import contextlib
 import threading
+from abc import abstractmethod
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, overload
 
 from quorumlog import lazy
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
@@ -25,6 +26,7 @@ from quorumlog.client.consuming.record_source import (
     record_limit,
 )
 from quorumlog.client.consuming.rotation import FillFactor
+from quorumlog.client.consuming.standalone import StandaloneSource
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.handlers.defaults import (
@@ -76,30 +78,110 @@ class SyncRecordSource(Generic[V]):
         self._cursor = source._cursor
         self._handling = source._handling
         self._watcher = source._watcher
-        self._waiting_thread: int | None = None
+        self._steps = source._steps
         self._fill_factor = FillFactor()
-        self._on_drop = background.on_drop(self, source._close)
+        self.group = source.group
 
     def __enter__(self) -> Self:
         self._background.run(self._source.open())
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        if kind is None:
-            self.close()
-        else:
-            self._close(UNFINISHED)
+    @abstractmethod
+    def _wait(self, timeout_s: float | None) -> bool | None:
+        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
 
-    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        if not self._source._has_checkpoint:
-            return self
-        self._handling.note_read(threading.get_ident())
-        return self._handling.watched(self, self.__next__)
+    @abstractmethod
+    def _position(self, position: Callable[[], int]) -> int: ...
+
+    @abstractmethod
+    def _pause(self, pause: Callable[[], None]) -> None: ...
+
+    @property
+    def topic(self) -> str:
+        """Empty if the consumer was created with a list of topics, or with a prefix."""
+        return self._source.topic
+
+    @overload
+    def position(self, partition: int) -> int: ...
+
+    @overload
+    def position(self, topic: str, partition: int) -> int: ...
+
+    def position(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> int:
+        """Return the offset from which this consumer continues in one of its partitions: that of
+        the next record, or of a removed one before it. It can be ahead of the committed offset.
+
+        Call ``position(partition)``, or with several topics ``position(topic, partition)``.
+        """
+        position: Callable[..., int] = self._source.position
+        return self._position(partial(position, *arguments, topic=topic, partition=partition))
+
+    @overload
+    def seek(self, partition: int, start: Start) -> None: ...
+
+    @overload
+    def seek(self, topic: str, partition: int, start: Start) -> None: ...
+
+    def seek(
+        self,
+        *arguments: Any,
+        topic: str | None = None,
+        partition: int | None = None,
+        start: Start | None = None,
+    ) -> None:
+        """Continue from ``start`` in one of this consumer's partitions.
+
+        Call ``seek(partition, start)``, or with several topics ``seek(topic, partition, start)``.
+        Choose this to jump while you read, or after ``OffsetOutOfRange``, also one from ``open``.
+        To move a whole group, reset it instead.
+
+        Before its first read, a member of a group waits here for its partitions. One that has
+        rebalance callbacks does not: it seeks in ``on_assigned``.
+
+        Raises:
+            InvalidArgument: this consumer does not read the partition, or another member has it.
+        """
+        seek: Callable[..., Any] = self._source.seek
+        self._background.run(seek(*arguments, topic=topic, partition=partition, start=start))
+
+    @overload
+    def pause(self, partition: int | None = None) -> None: ...
+
+    @overload
+    def pause(self, topic: str | None = None, partition: int | None = None) -> None: ...
+
+    def pause(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> None:
+        """Return no records of some partitions until :meth:`resume`. Choose this while they cannot
+        be processed and others can. A consumer that is only slow needs no pause.
+
+        Call ``pause(partition)``, ``pause(topic, partition)``, ``pause(topic)``, or ``pause()`` for
+        all present partitions. The position stays after the last record that was returned. Records
+        that were fetched are kept, unless other partitions need the memory. The consumer does not
+        end while a paused partition has records.
+
+        In a group, a pause ends when the partition is revoked or lost. Partitions that are not
+        assigned are ignored, except by ``pause(partition)`` before the first read. Continue to ask
+        for records: partitions move to other members only then.
+        """
+        pause: Callable[..., None] = self._source.pause
+        self._pause(partial(pause, *arguments, topic=topic, partition=partition))
+
+    @overload
+    def resume(self, partition: int | None = None) -> None: ...
+
+    @overload
+    def resume(self, topic: str | None = None, partition: int | None = None) -> None: ...
+
+    def resume(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> None:
+        """Continue at the position in paused partitions, which are named as in :meth:`pause`."""
+        resume: Callable[..., None] = self._source.resume
+        self._background.call(partial(resume, *arguments, topic=topic, partition=partition))
 
     def work(
         self,
@@ -117,12 +199,32 @@ class SyncRecordSource(Generic[V]):
         follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
-        """Call ``handler`` for each record, and move the checkpoint past those that are finished.
+        """Call ``handler`` for each record, and commit those that are finished. Return after
+        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
 
-        ``SyncGroupConsumer.work`` describes the arguments. After the call, the position of each
-        partition is its first unfinished record, also without a checkpoint.
+        Prefer this to a loop of your own, because it never commits an unfinished record. Without
+        a group or a checkpoint, only the position moves.
+
+        A record is finished when its handler has returned, and what that has produced is
+        acknowledged. By default, an exception ends the work and is raised here. The consumer then
+        continues at the first unfinished record of each partition, and so does the next run.
+
+        Args:
+            concurrency: the number of handlers that run at once. Records with the same key in a
+                partition keep their order. With 1, the handler runs in the calling thread.
+            batch_size: call the handler with a list of up to this many records.
+            batch_wait_s: how long a batch waits for more records.
+            max_attempts: the number of calls for a record. Failures of the cluster do not count.
+            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
+                up to ``max_retry_delay_s``.
+            dead_letter_topic: append a record here and continue, after its last attempt, after
+                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
+            grace_s: how long a stop or a rebalance waits for handlers. A thread cannot be
+                cancelled, so it may still run afterwards.
+            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
+            log_messages: log the messages of all exceptions, although they may quote records.
         """
-        from quorumlog.client.consuming.work import CheckpointSource, check_follow
+        from quorumlog.client.consuming.work import check_follow
         from quorumlog.handlers.drivers import work_in_threads
         from quorumlog.handlers.options import RecordOptions
 
@@ -138,33 +240,36 @@ class SyncRecordSource(Generic[V]):
             batch_wait_s=batch_wait_s,
             max_attempts=max_attempts,
         )
-        source = CheckpointSource(self._source, dead_letter_topic)
+        source = self._source._work_source(dead_letter_topic, options.grace_s)
+        self._prepare_work(options.concurrency)
         work_in_threads(source, handler, options, stop, self._background)
+
+    def _prepare_work(self, concurrency: int) -> None:
+        """This runs in the thread that calls :meth:`work`."""
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
 
-        If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
-        for the records of the client's producers, and commits. It does not with
-        ``auto_commit_s=None``, or if the program has ever called ``commit``.
+        Choose this for a shutdown, and let the ``with`` block close the consumer. If the block ends
+        without an exception, it waits for the records of the client's producers, and commits. It
+        does not with ``auto_commit_s=None``, after ``commit(records)``, or for a checkpoint after
+        any ``commit``.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
         self._source.stop()
 
-    def close(self) -> None:
-        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
-        self._close(self._source._ending(threading.get_ident()))
-
     def to_arrow(self, *, json: bool = False, schema: Any = None) -> "lazy.RecordBatchReader":
         """Return the records as an Arrow stream, which Polars, DuckDB and pandas read.
 
+        Choose this to fill a data frame, because it creates no object for each record.
         The read needs an end: ``follow=False``, or ``end``. The columns are ``partition``,
         ``offset``, ``append_time``, ``event_time``, ``key``, ``headers`` and ``value``, and with
         several topics also ``topic``. The codec is not used. Needs ``quorumlog[arrow]``.
 
         The stream moves the position, so ``commit`` can follow its end. Until a ``commit`` or
-        ``seek``, each further stream begins where the first one began.
+        ``seek``, each further stream begins where the first one began. In a group, a stream ends
+        automatic commits, and the consumer must have no rebalance callbacks.
 
         Args:
             json: replace ``value`` with ``tombstone`` and a column for each field of the JSON
@@ -185,6 +290,96 @@ class SyncRecordSource(Generic[V]):
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """Export :meth:`to_arrow` through the Arrow PyCapsule interface."""
         return self.to_arrow().__arrow_c_stream__(requested_schema)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    def __next__(self) -> ConsumedRecord[V]:
+        while (record := self._cursor.take()) is None:
+            if not self._wait(None):
+                raise StopIteration
+        return record
+
+    def batches(self) -> Iterator[ConsumedBatch[V]]:
+        """Iterate over the records in the batches in which they were written. Choose this for
+        speed if those are large. The position moves when a batch is returned."""
+        return Batches(self._next_batch, self._handling)
+
+    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        """Return the next batch, or None at the end. An interrupted call loses no records.
+
+        Choose this over :meth:`batches` if the wait needs a timeout.
+
+        Raises:
+            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
+        """
+        timeout_s = None if timeout_s is None else _seconds(timeout_s)
+        return self._next_batch(timeout_s)
+
+    def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        steps = self._steps
+        if steps is not None and steps.now_s() >= steps.step_at_s:
+            self._cursor.clear()
+        while (batch := self._cursor.take_batch(self._watcher)) is None:
+            if not in_time(self._wait(timeout_s), timeout_s):
+                return None
+        return batch
+
+    def getmany(
+        self, timeout_s: float = 0.0, max_records: int | None = None
+    ) -> list[ConsumedRecord[V]]:
+        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
+        there is none in time. The list ends before an undecodable record, for which the next call
+        raises. Choose this for a polling loop that has other work between its reads."""
+        timeout_s = _seconds(timeout_s)
+        limit = record_limit(max_records)
+        self._handling.note_read(threading.get_ident())
+        records = [] if self._watcher is None else self._watcher.new_list()
+        while not self._cursor.take_many(records, limit, max_pages=1):
+            if not self._wait(timeout_s):
+                return []
+        return records
+
+
+def _seconds(timeout_s: Any) -> Any:
+    """Released programs may pass a negative timeout, and None to ``getmany``."""
+    return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
+
+
+class SyncStandaloneSource(SyncRecordSource[V]):
+    """The base class of synchronous consumers without a group."""
+
+    _source: StandaloneSource[V]
+
+    def __init__(self, source: StandaloneSource[V], background: BackgroundLoop) -> None:
+        super().__init__(source, background)
+        self._waiting_thread: int | None = None
+        self._on_drop = background.on_drop(self, source._close)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self._close(UNFINISHED)
+
+    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+        if not self._source._has_checkpoint:
+            return self
+        self._handling.note_read(threading.get_ident())
+        return self._handling.watched(self, self.__next__)
+
+    def close(self) -> None:
+        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
+        self._close(self._source._ending(threading.get_ident()))
 
     def _pause(self, pause: Callable[[], None]) -> None:
         async def run() -> None:
@@ -215,89 +410,21 @@ class SyncRecordSource(Generic[V]):
         self._on_drop.detach()
         ending.warn_of_guess()
 
-    # tools/blocking.py writes the rest of this class: run `make pages`.
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
-        return self._cursor.is_stopped
-
-    def __next__(self) -> ConsumedRecord[V]:
-        while (record := self._cursor.take()) is None:
-            if not self._wait(None):
-                raise StopIteration
-        return record
-
-    def batches(self) -> Iterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return Batches(self.next_batch, self._handling)
-
-    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        """Return the next batch, or None at the end. An interrupted call loses no records.
-
-        Raises:
-            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
-        """
-        timeout_s = None if timeout_s is None else _seconds(timeout_s)
-        while (batch := self._cursor.take_batch(self._watcher)) is None:
-            if not in_time(self._wait(timeout_s), timeout_s):
-                return None
-        return batch
-
-    def getmany(
-        self, timeout_s: float = 0.0, *, max_records: int | None = None
-    ) -> list[ConsumedRecord[V]]:
-        """Return up to ``max_records`` records of one partition that have arrived; an empty list if
-        there is none in time. The list ends before an undecodable record, for which the next call
-        raises."""
-        timeout_s = _seconds(timeout_s)
-        limit = record_limit(max_records)
-        self._handling.note_read(threading.get_ident())
-        records = [] if self._watcher is None else self._watcher.new_list()
-        while not self._cursor.take_many(records, limit, max_pages=1):
-            if not self._wait(timeout_s):
-                return []
-        return records
+    def _position(self, position: Callable[[], int]) -> int:
+        return position()  # without the event loop, so it also works after the client has closed
 
 
-def _seconds(timeout_s: Any) -> Any:
-    """Released programs may pass a negative timeout, and None to ``getmany``."""
-    return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
-
-
-class SyncConsumer(SyncRecordSource[V]):
+class SyncConsumer(SyncStandaloneSource[V]):
     """A consumer of the partitions of one topic. ``Client.consumer`` creates it. ``Consumer``
     describes its behaviour and errors.
+
+    Choose it to replay a topic, or if one process reads all of it. To share the partitions among
+    processes, add ``group=``, which keeps all of these methods.
     """
 
     def __init__(self, consumer: Consumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
         self._consumer = consumer
-
-    @property
-    def topic(self) -> str:
-        return self._consumer.topic
-
-    def position(self, partition: int) -> int:
-        """Return the offset from which this consumer continues in ``partition``: that of the next
-        record, or of a removed one before it.
-        """
-        return self._consumer.position(partition)
-
-    def pause(self, partition: int | None = None) -> None:
-        """Return no records of this partition until :meth:`resume`. None: of all present ones.
-
-        The position stays after the last record that was returned. Records that were fetched are
-        kept, unless other partitions need the memory. The consumer does not end while a paused
-        partition has records.
-        """
-        self._pause(lambda: self._consumer.pause(partition))
-
-    def seek_to_beginning(self) -> None:
-        """Continue from the first record of every partition."""
-        self.open()
-        for partition in self.partitions:
-            self.seek(partition, "earliest")
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -315,6 +442,28 @@ class SyncConsumer(SyncRecordSource[V]):
         self._background.run(self._consumer.open())
 
     @property
+    def assignment(self) -> "list[lazy.TopicPartition]":
+        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
+        code that serves consumers of one topic and of several.
+        """
+        return self._consumer.assignment
+
+    def seek_to_beginning(self) -> None:
+        """Continue from the first record of each of this consumer's partitions. Choose this to read
+        everything again in spite of committed offsets, which take precedence over ``start``.
+        """
+        self._background.run(self._consumer.seek_to_beginning())
+
+    def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
+        """Return the current end of every partition: the offset that its next record will get.
+
+        Choose this to show progress. To stop at the end, create the consumer with ``follow=False``.
+        A consumer of several topics needs ``topic``. In a group, the result includes the partitions
+        of the other members.
+        """
+        return self._background.run(self._consumer.end_offsets(topic=topic))
+
+    @property
     def topic_id(self) -> str:
         """The id of the topic. Store it together with positions. Empty before :meth:`open`."""
         return self._consumer.topic_id
@@ -324,29 +473,15 @@ class SyncConsumer(SyncRecordSource[V]):
         """The partitions that this consumer reads, sorted. Empty before :meth:`open`."""
         return self._consumer.partitions
 
-    def seek(self, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition.
-
-        This also works if :meth:`open` raised ``OffsetOutOfRange``, to begin at another offset.
-        """
-        self._background.run(self._consumer.seek(partition, start))
-
-    def resume(self, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition. None: in all."""
-        self._background.call(partial(self._consumer.resume, partition))
-
     @property
     def paused(self) -> tuple[int, ...]:
         """The partitions that are paused, sorted."""
         return self._consumer.paused
 
-    def end_offsets(self) -> dict[int, int]:
-        """Return the current end of every partition: the offset that its next record will get."""
-        return self._background.run(self._consumer.end_offsets())
-
     def commit(self, records: Finished | None = None, *, rewind: bool = False) -> dict[int, int]:
         """Move the checkpoint past ``records``, or past all records that were returned.
 
+        Call this in a loop of your own: :meth:`work` commits by itself.
         It first waits for the records that the client's producers have accepted.
         The checkpoint is replicated and durable when this returns. The next consumer with this
         checkpoint begins there. Returns the new offsets of the partitions where it changed. It
@@ -368,24 +503,16 @@ class SyncConsumer(SyncRecordSource[V]):
         return self._background.run(self._consumer.commit(records, rewind=rewind))
 
 
-class SyncMultiTopicConsumer(SyncRecordSource[V]):
+class SyncMultiTopicConsumer(SyncStandaloneSource[V]):
     """A consumer of several topics. ``Client.multi_topic_consumer`` creates it.
     ``MultiTopicConsumer`` describes its behaviour and errors.
+
+    Choose it if one loop or handler serves several topics, or all topics with a prefix.
     """
 
     def __init__(self, consumer: MultiTopicConsumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
         self._consumer = consumer
-
-    def position(self, topic: str, partition: int) -> int:
-        """Return the offset from which this consumer continues in a partition, as
-        ``Consumer.position`` does.
-        """
-        return self._consumer.position(topic, partition)
-
-    def pause(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Pause a partition, all of a topic, or all present ones, as ``Consumer.pause`` does."""
-        self._pause(lambda: self._consumer.pause(topic, partition))
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -394,17 +521,36 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         self._background.run(self._consumer.open())
 
     @property
+    def assignment(self) -> "list[lazy.TopicPartition]":
+        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
+        code that serves consumers of one topic and of several.
+        """
+        return self._consumer.assignment
+
+    def seek_to_beginning(self) -> None:
+        """Continue from the first record of each of this consumer's partitions. Choose this to read
+        everything again in spite of committed offsets, which take precedence over ``start``.
+        """
+        self._background.run(self._consumer.seek_to_beginning())
+
+    def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
+        """Return the current end of every partition: the offset that its next record will get.
+
+        Choose this to show progress. To stop at the end, create the consumer with ``follow=False``.
+        A consumer of several topics needs ``topic``. In a group, the result includes the partitions
+        of the other members.
+        """
+        return self._background.run(self._consumer.end_offsets(topic=topic))
+
+    @property
     def partitions(self) -> dict[str, tuple[int, ...]]:
         """The partitions that this consumer reads, by topic. Empty before :meth:`open`."""
         return self._consumer.partitions
 
-    def seek(self, topic: str, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
-        self._background.run(self._consumer.seek(topic, partition, start))
-
-    def resume(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition, in all of a topic, or in all."""
-        self._background.call(partial(self._consumer.resume, topic, partition))
+    @property
+    def topic_id(self) -> str:
+        """Empty, because each of the topics has its own id."""
+        return self._consumer.topic_id
 
     @property
     def paused(self) -> dict[str, tuple[int, ...]]:

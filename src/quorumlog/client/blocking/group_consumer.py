@@ -13,15 +13,13 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from math import inf
-from typing import Any, Generic, Self
+from typing import Any, Self
 
-from quorumlog.client.arguments import seconds
-from quorumlog.client.blocking.consumer import Batches
+from quorumlog import lazy
+from quorumlog.client.blocking.consumer import SyncRecordSource, _seconds
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished
 from quorumlog.client.consuming.handling import Ending
-from quorumlog.client.consuming.record_source import in_time
-from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
+from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.consumer import (
     DEFAULT_MAX_RECORDS,
     GroupConsumer,
@@ -33,15 +31,9 @@ from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
-from quorumlog.handlers.defaults import (
-    DEFAULT_BATCH_WAIT_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
-    DEFAULT_RETRY_DELAY_S,
-)
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.types import Start, V
+from quorumlog.types import V
 
 
 class SyncGroupTransaction(Outputs):
@@ -83,15 +75,15 @@ class SyncGroupTransaction(Outputs):
         self._background.run(self._abort())
 
 
-def _seconds(timeout_s: float) -> Any:
-    return seconds("timeout_s", timeout_s)
-
-
-class SyncGroupConsumer(Generic[V]):
+class SyncGroupConsumer(SyncRecordSource[V]):
     """A member of a consumer group, as :class:`GroupConsumer` describes it.
 
-    Only one thread can iterate at a time. Any thread can close it.
+    Choose it for a service: its processes share the partitions, and continue at the committed
+    offsets. ``client.consumer(topic, group=...)`` creates it. It has all methods of
+    ``SyncConsumer``. Only one thread can iterate at a time. Any thread can close it.
     """
+
+    group: str
 
     def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
         """Use ``client.group_consumer``."""
@@ -99,20 +91,12 @@ class SyncGroupConsumer(Generic[V]):
             raise InvalidArgument(
                 "a callback must be a function without `async`: use `AsyncClient`"
             )
-        self.group = consumer.group
+        super().__init__(consumer, background)
         self._consumer = consumer
         self._member = consumer._member
         self._callbacks = consumer._callbacks
-        self._background = background
-        self._cursor = consumer._cursor
-        self._handling = consumer._handling
-        self._fill_factor = FillFactor()
         self._closing = threading.RLock()
         """A second close must not end the membership during the callback of the first."""
-
-    def __enter__(self) -> Self:
-        self.open()
-        return self
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
@@ -172,79 +156,21 @@ class SyncGroupConsumer(Generic[V]):
                 self._member.close(has_finished=has_finished, has_revoked=has_revoked)
             )
 
-    def work(
-        self,
-        handler: Callable[[Any], object],
-        *,
-        concurrency: int = 1,
-        batch_size: int | None = None,
-        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
-        max_attempts: int = 1,
-        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
-        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
-        dead_letter_topic: str | None = None,
-        stop: threading.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
-        follow: bool | None = None,
-        log_messages: bool = False,
-    ) -> None:
-        """Call ``handler`` for each record, and commit those that are finished. Return after
-        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
-
-        A record is finished when its handler has returned, and what that has produced is
-        acknowledged. By default, an exception ends the work and is raised here. The consumer then
-        continues at the first unfinished record of each partition, and so does the next run.
-
-        Args:
-            concurrency: the number of handlers that run at once. Records with the same key in a
-                partition keep their order. With 1, the handler runs in the calling thread.
-            batch_size: call the handler with a list of up to this many records.
-            batch_wait_s: how long a batch waits for more records.
-            max_attempts: the number of calls for a record. Failures of the cluster do not count.
-            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
-                up to ``max_retry_delay_s``.
-            dead_letter_topic: append a record here and continue, after its last attempt, after
-                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
-            grace_s: how long a stop or a rebalance waits for handlers. A thread cannot be
-                cancelled, so it may still run afterwards.
-            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
-            log_messages: log the messages of all exceptions, although they may quote records.
-        """
-        from quorumlog.client.consuming.work import check_follow
-        from quorumlog.client.groups.work import GroupSource
-        from quorumlog.handlers.drivers import work_in_threads
-        from quorumlog.handlers.options import RecordOptions
-
-        check_follow(follow, is_following=self._member.options.follow)
-        options = RecordOptions(
-            concurrency,
-            retry_delay_s,
-            max_retry_delay_s,
-            None,
-            grace_s,
-            log_messages,
-            batch_size=batch_size,
-            batch_wait_s=batch_wait_s,
-            max_attempts=max_attempts,
-        )
+    def _prepare_work(self, concurrency: int) -> None:
         # Handlers that compute would delay the renewals, so a second process must be ready.
-        if (renewer := self._member._services.tables.renewer) is not None:
-            self._background.run(renewer.prepare(options.concurrency))
-        source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
+        if (renewer := self._member.services.tables.renewer) is not None:
+            self._background.run(renewer.prepare(concurrency))
         self._handling.note_read(threading.current_thread())  # `close` calls back in this thread
-        work_in_threads(source, handler, options, stop, self._background)
 
-    def stop(self) -> None:
-        """End the iteration after the current record, also while it waits.
+    def _position(self, position: Callable[[], int]) -> int:
+        if self._member.awaits_assignment:
+            self._background.run(self._consumer._find_partitions())
+        return self._background.call(position)
 
-        The end of the ``with`` block then waits for the records of the client's producers,
-        commits if commits are automatic, and leaves the group.
+    def _pause(self, pause: Callable[[], None]) -> None:
+        self._background.call(pause)
 
-        This returns at once, and is safe in a signal handler and in any thread.
-        """
-        self._member.stop()
-
-    def _step(self, timeout_s: float | None, max_records: int | None = None) -> bool | None:
+    def _wait(self, timeout_s: float | None, max_records: int | None = None) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
         member, run = self._member, self._background.run
         if max_records is None:
@@ -263,32 +189,32 @@ class SyncGroupConsumer(Generic[V]):
 
     def transaction(self) -> SyncGroupTransaction:
         """Begin outputs that are committed together with the positions. Outside of ``work``, it
-        needs ``auto_commit_s=None``.
+        needs ``auto_commit_s=None``. Choose this if each output must be written exactly once.
         """
         return SyncGroupTransaction(self._member, self._background)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
+        self._member.require_step()  # the step forgets how an earlier loop has ended
         return self._handling.watched(self, self.__next__)
 
     def __next__(self) -> ConsumedRecord[V]:
+        # As in the base class, which is spared this check for each record.
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
         if now_s() >= member.step_at_s:
             self._cursor.clear()
         while (record := self._cursor.take()) is None:
-            if not self._step(None):
+            if not self._wait(None):
                 raise StopIteration
         return record
 
-    def batches(self) -> Iterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return Batches(self._next_batch, self._handling)
-
     def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
         """Return the next batch. An interrupted call loses no records.
+
+        Choose this over :meth:`batches` if the wait needs a timeout. Unlike a consumer without a
+        group, a member raises at its end.
 
         Raises:
             TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
@@ -300,23 +226,18 @@ class SyncGroupConsumer(Generic[V]):
             raise no_batch(self._cursor.is_stopped)
         return batch
 
-    def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        if self._member.now_s() >= self._member.step_at_s:
-            self._cursor.clear()
-        while (batch := self._cursor.take_batch(self._handling)) is None:
-            if not in_time(self._step(timeout_s), timeout_s):
-                return None
-        return batch
-
     def getmany(
-        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
+        self, timeout_s: float = 0.0, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
         list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
-        for which the next call raises."""
+        for which the next call raises. Choose this for a polling loop that has other work between
+        its reads. ``max_records`` is 5,000 by default."""
         timeout_s = _seconds(timeout_s)
+        if max_records is None:
+            max_records = DEFAULT_MAX_RECORDS
         max_records = checks.number("max_records", max_records)
-        if not self._step(timeout_s, max_records):
+        if not self._wait(timeout_s, max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
 
@@ -335,49 +256,62 @@ class SyncGroupConsumer(Generic[V]):
         self._background.run(self._consumer.open())
 
     @property
-    def assignment(self) -> list[TopicPartition]:
-        """The partitions that this consumer reads now, sorted."""
+    def assignment(self) -> "list[lazy.TopicPartition]":
+        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
+        code that serves consumers of one topic and of several.
+        """
         return self._consumer.assignment
 
-    def position(self, topic: str, partition: int) -> int:
-        """Return the offset from which this consumer continues in one of its partitions."""
-        return self._background.call(partial(self._consumer.position, topic, partition))
-
-    def seek(self, topic: str, partition: int, start: Start) -> None:
-        """Continue from ``start`` in one of this consumer's partitions."""
-        self._background.run(self._consumer.seek(topic, partition, start))
-
-    def pause(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Return no records of a partition, of a topic, or of all partitions, until :meth:`resume`.
-
-        It applies only to partitions that are assigned now, and ends when they are revoked or lost.
-        Their positions stay after the last record that was returned. Continue to ask for records:
-        partitions move to other members only then.
+    def seek_to_beginning(self) -> None:
+        """Continue from the first record of each of this consumer's partitions. Choose this to read
+        everything again in spite of committed offsets, which take precedence over ``start``.
         """
-        self._background.call(partial(self._consumer.pause, topic, partition))
+        self._background.run(self._consumer.seek_to_beginning())
 
-    def resume(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition, in all of a topic, or in all."""
-        self._background.call(partial(self._consumer.resume, topic, partition))
+    def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
+        """Return the current end of every partition: the offset that its next record will get.
+
+        Choose this to show progress. To stop at the end, create the consumer with ``follow=False``.
+        A consumer of several topics needs ``topic``. In a group, the result includes the partitions
+        of the other members.
+        """
+        return self._background.run(self._consumer.end_offsets(topic=topic))
+
+    @property
+    def topic_id(self) -> str:
+        """The id of the topic. Empty before :meth:`open`, and for a list of topics or a prefix."""
+        return self._consumer.topic_id
+
+    @property
+    def partitions(self) -> Any:
+        """The partitions that are assigned now, in the same form as without a group: a sorted
+        tuple, or for a list of topics or a prefix, a dict of such tuples by topic.
+        """
+        return self._consumer.partitions
 
     @property
     def paused(self) -> list[TopicPartition]:
         """The partitions that are paused, sorted."""
         return self._consumer.paused
 
-    def commit(self, records: Finished | None = None) -> dict[TopicPartition, int]:
+    def commit(
+        self, records: Finished | None = None, *, rewind: bool = False
+    ) -> dict[TopicPartition, int]:
         """Store the positions after ``records``, or after all records that were returned. Returns
         those that changed.
 
+        Call this in a loop of your own: :meth:`work` commits by itself.
         After a failed commit, the consumer continues at the positions that the group has.
 
         Args:
             records: a record, a batch, or a list of them. Each also stands for the earlier records
                 of its partition. Those that are committed, or whose partition was revoked, are
                 ignored. From then on, this consumer makes no automatic commits.
+            rewind: let ``records`` move a committed offset back. Without ``records``, a member
+                always stores its positions, also after a backward ``seek``.
 
         Raises:
             AssignmentLost: other members may have the partitions. Nothing was stored.
             OutcomeUnknown: no answer within the time limit.
         """
-        return self._background.run(self._consumer.commit(records))
+        return self._background.run(self._consumer.commit(records, rewind=rewind))

@@ -8,6 +8,7 @@ of positions that the cluster stores. ``RecordSource`` has the iteration itself.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final, Generic
 
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
@@ -15,9 +16,12 @@ from quorumlog.client.client_state import ClientStateCalls, Committer, checked_t
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.offset_lists import OffsetLists
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
+from quorumlog.client.consuming.reader_set import ReaderSet
 from quorumlog.client.consuming.record_pages import RecordPage
-from quorumlog.client.consuming.record_source import RecordSource, Wakeup
-from quorumlog.client.consuming.rotation import FILL_RECORDS, Rotation
+from quorumlog.client.consuming.rotation import FILL_RECORDS
+from quorumlog.client.consuming.standalone import StandaloneSource
+from quorumlog.client.consuming.stream_progress import Place
+from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.defaults import (
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
@@ -107,8 +111,11 @@ class ConsumerOptions(Generic[V]):
 
 
 @checks_arguments
-class Consumer(RecordSource[V]):
+class Consumer(StandaloneSource[V]):
     """A consumer of the partitions of one topic. ``AsyncClient.consumer`` creates it.
+
+    Choose it to replay a topic, or if one process reads all of it. To share the partitions among
+    processes, add ``group=``, which keeps all of these methods.
 
     Iterate over it for single records, or over :meth:`batches`. Partitions take turns, each with
     about 500 records or one larger batch. A partition without a leader does not delay the others.
@@ -133,7 +140,6 @@ class Consumer(RecordSource[V]):
     """
 
     _former_names = ("commit_positions", "position_with", "ready_batch", "has_ended")
-    _places = ("partition",)
 
     def __init__(
         self,
@@ -147,12 +153,12 @@ class Consumer(RecordSource[V]):
     ) -> None:
         """Consumers that one task waits for share a ``wakeup``."""
         super().__init__(
+            topic,
             wakeup or Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             checkpoint=options.checkpoint,
             commits_at_stop=options.commits_at_stop,
         )
-        self.topic = topic
         self._partitions_option = partitions
         self._start = start
         self._services = services
@@ -163,14 +169,14 @@ class Consumer(RecordSource[V]):
         self._committed: dict[int, int] = {}
         self._began_at: dict[int, int] = {}
         self._committer = Committer()
-        self._readers: dict[int, PartitionReader[V]] = {}
-        self._reading: dict[int, asyncio.Task[None]] = {}
+        self._reader_set: ReaderSet[int, V] = ReaderSet(
+            self._wakeup, self._tasks, attrgetter("partition")
+        )
+        self._readers = self._reader_set.readers
         self._listed_ends: dict[int, int] = {}
         """The high watermarks when offsets were last looked up."""
         self._ends: dict[int, int] = {}
-        self._stream_starts: dict[int, int] = {}
-        """The positions at which the last Arrow stream began."""
-        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
+        self._rotation = self._reader_set.rotation
         self._outputs = ConsumerOutputs(services.outputs)
         """The outputs that the client had lost when this consumer was opened, or committed."""
         self._partition_count = 0
@@ -257,7 +263,6 @@ class Consumer(RecordSource[V]):
             self._begin(partition, offsets[partition])
             if offsets[partition] < self._listed_ends[partition]:
                 self._wakeup.head_start.offer(self._readers[partition], ranks[partition])
-        self._readers = dict(sorted(self._readers.items()))
 
     async def _first_offsets(self, starts: dict[int, Start]) -> dict[int, int]:
         """The offsets of ``starts``, or of the checkpoint in partitions that have it. This also
@@ -346,10 +351,11 @@ class Consumer(RecordSource[V]):
         """The partitions that this consumer reads, sorted. Empty before :meth:`open`."""
         return tuple(sorted(self._readers))
 
-    def position(self, partition: int) -> int:
-        """Return the offset from which this consumer continues in ``partition``: that of the next
-        record, or of a removed one before it."""
-        return self._reader_of(partition).next_offset
+    def _places(self) -> list[Place]:
+        return [(self.topic, partition) for partition in self.partitions]
+
+    def _reader_at(self, topic: str, partition: int) -> PartitionReader[V]:
+        return self._reader_of(partition)
 
     def _position_with(self, current: object, partition: int) -> int:
         """For programs of earlier releases."""
@@ -366,14 +372,14 @@ class Consumer(RecordSource[V]):
             partition: self._committable(
                 partition, reader.processed_offset if processed else reader.next_offset
             )
-            for partition, reader in self._readers.copy().items()
+            for partition, reader in sorted(self._reader_set.snapshot().items())
         }
 
     def _has_uncommitted(self) -> bool:
         committed = self._began_at | self._committed
         return any(
             reader.next_offset > reader.skip_removed(committed.get(partition, 0))
-            for partition, reader in self._readers.copy().items()
+            for partition, reader in self._reader_set.snapshot().items()
         )
 
     def _committable(self, partition: int, position: int) -> int:
@@ -382,8 +388,7 @@ class Consumer(RecordSource[V]):
         return work.window.committable((self.topic, partition), position)
 
     def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
-        if partition in self._readers:
-            self._readers[partition].account.set_paused(is_stalled, by="work")
+        self._reader_set.set_stalled(partition, is_stalled)
 
     def _reads(self, topic: str) -> bool:
         return topic == self.topic
@@ -394,89 +399,35 @@ class Consumer(RecordSource[V]):
         if self._closed:
             self._readers[partition].position.returned = first
         elif first < position:
-            self._move(partition, first)
+            self._reader_set.move(partition, first)
 
-    async def seek(self, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition.
-
-        This also works if :meth:`open` raised ``OffsetOutOfRange``, to begin at another offset.
-        """
+    async def _seek(self, topic: str, partition: int, start: Start) -> None:
         if not self._is_open:
             await self._open_at(partition, start)
             return
         self._check_open()
-        self.position(partition)  # raises for a partition that this consumer does not read
+        self._reader_of(partition)  # raises for a partition that this consumer does not read
         offsets = await self._find_all({partition: start})
-        self._move(partition, offsets[partition])
-        if self._wakeup.work is not None:
-            self._wakeup.work.runner.note_seek((self.topic, partition), offsets[partition])
-        self._stream_starts.pop(partition, None)
-        if not self._stream_starts:
-            self._stream = None
+        self._reader_set.seek(partition, offsets[partition])
 
-    def _move(self, partition: int, offset: int) -> None:
-        self._reading.pop(partition).cancel()
-        self._wakeup.head_start.end()
-        self._cursor.clear()
-        self._begin(partition, offset)
+    def _move(self, topic: str, partition: int, offset: int) -> None:
+        self._reader_set.move(partition, offset)
 
-    def _rewind(self) -> None:
-        if self.paused:
-            raise InvalidArgument(
-                f"partition {self.paused[0]} of {self.topic!r} is paused, so an Arrow stream "
-                "would not end: call `resume` first"
-            )
-        for partition in self._readers:
-            position = self.position(partition)
-            if self._stream_starts.setdefault(partition, position) != position:
-                self._move(partition, self._stream_starts[partition])
-
-    def pause(self, partition: int | None = None) -> None:
-        """Return no records of this partition until :meth:`resume`. None: of all present ones.
-
-        The position stays after the last record that was returned. Records that were fetched are
-        kept, unless other partitions need the memory. The consumer does not end while a paused
-        partition has records.
-        """
-        self._set_paused(partition, True)
-        self._cursor.clear()
-        self._wakeup.head_start.end()
-
-    def resume(self, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition. None: in all."""
-        self._set_paused(partition, False)
-
-    def _set_paused(self, partition: int | None, is_paused: bool) -> None:
-        readers = list(self._chosen(partition))
-        for reader in readers:
-            reader.account.set_paused(is_paused)
-        if self._wakeup.work is not None:
-            places = [(self.topic, each.partition) for each in readers]
-            self._wakeup.work.runner.set_paused(places, is_paused)
-        self._wakeup.notify()
+    def _set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
+        self._check_open()
+        if not self._is_open:
+            raise InvalidArgument("this consumer has no partitions yet: call `open` first")
+        chosen = self.partitions if partition is None else [self._reader_of(partition).partition]
+        self._reader_set.set_paused(chosen, is_paused)
+        if is_paused:
+            self._cursor.clear()
 
     @property
     def paused(self) -> tuple[int, ...]:
         """The partitions that are paused, sorted."""
-        return tuple(
-            each for each in self.partitions if "program" in self._readers[each].account.pausers
-        )
+        return tuple(sorted(self._reader_set.paused))
 
-    def _chosen(self, partition: int | None) -> Iterable[PartitionReader[V]]:
-        self._check_open()
-        if not self._is_open:
-            raise InvalidArgument("this consumer has no partitions yet: call `open` first")
-        return self._readers.values() if partition is None else [self._reader_of(partition)]
-
-    async def seek_to_beginning(self) -> None:
-        """Continue from the first record of every partition."""
-        await self.open()
-        for partition in self.partitions:
-            await self.seek(partition, "earliest")
-
-    async def end_offsets(self) -> dict[int, int]:
-        """Return the current end of every partition: the offset that its next record will get."""
-        await self.open()
+    async def _end_offsets(self, topic: str) -> dict[int, int]:
         return await self._find_all(dict.fromkeys(self.partitions, "latest"))
 
     async def _open_at(self, partition: int, start: Start) -> None:
@@ -507,6 +458,7 @@ class Consumer(RecordSource[V]):
     ) -> dict[int, int]:
         """Move the checkpoint past ``records``, or past all records that were returned.
 
+        Call this in a loop of your own: :meth:`work` commits by itself.
         It first waits for the records that the client's producers have accepted.
         The checkpoint is replicated and durable when this returns. The next consumer with this
         checkpoint begins there. Returns the new offsets of the partitions where it changed. It
@@ -544,7 +496,7 @@ class Consumer(RecordSource[V]):
         """The positions to commit if the records before ``offsets`` are finished."""
         # The next consumer would take a partition without a checkpoint for one that was added.
         positions = {
-            partition: min(first, self.position(partition))
+            partition: min(first, self._readers[partition].next_offset)
             for partition, first in self._began_at.items()
             if partition not in self._committed
         }
@@ -573,7 +525,7 @@ class Consumer(RecordSource[V]):
             raise InvalidArgument(
                 "this consumer has no checkpoint: pass `checkpoint` to `consumer`"
             )
-        self._check_no_stream()
+        self._wakeup.streams.check_may_commit()
         if self._wakeup.work is None:  # `work` has waited for the outputs of each record
             await self._wait_for_outputs()
         moved = {
@@ -586,7 +538,7 @@ class Consumer(RecordSource[V]):
             self._topic_id, self.topic, name, moved, rewind, token, self._committer
         )
         self._committed.update(committed)
-        self._stream_starts.clear()
+        self._wakeup.streams.forget((self.topic, each) for each in self._readers)
         return committed
 
     async def _wait_for_outputs(self) -> None:
@@ -617,13 +569,7 @@ class Consumer(RecordSource[V]):
         """Return the next pages that have arrived. Raises as iterating does."""
         if self._closed:
             raise Closed("this consumer is closed")
-        if self._wakeup.budget.has_surplus:
-            for reader in self._rotation.paused_readers():
-                self._move(reader.partition, reader.next_offset)
-        held_back = () if self._wakeup.work is None else self._wakeup.work.held_back
-        pages = self._rotation.next_pages(
-            fill_factor * FILL_RECORDS, self._options.max_bytes, held_back
-        )
+        pages = self._reader_set.next_pages(fill_factor * FILL_RECORDS, self._options.max_bytes)
         if pages:
             return pages
         if (failed := self._rotation.failed_reader()) is not None:
@@ -666,18 +612,10 @@ class Consumer(RecordSource[V]):
             self._rotation.note_change,
             self._update_partition_count,
         )
-        if partition in self._readers:
-            self._rotation.replace(self._readers[partition], reader)
-        else:
-            self._began_at[partition] = offset
-            reader.high_watermark = self._listed_ends[
-                partition
-            ]  # for the lag before its first call
-            self._rotation.move_to_end(reader)
-        self._readers[partition] = reader
-        self._reading[partition] = self._tasks.start(
-            reader.run(), f"consume-{self.topic}-{partition}"
-        )
+        self._began_at[partition] = offset
+        reader.high_watermark = self._listed_ends[partition]  # for the lag before its first call
+        self._reader_set.add(reader)
+        self._reader_set.start(partition)
 
     async def _find_ends(self, partitions: Iterable[int]) -> dict[int, int]:
         """Return where the consumer stops in these partitions; nothing if it has no ``end``."""

@@ -5,7 +5,7 @@ or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` se
 so topics are added and dropped while the program reads. ``finder.matches`` tells that only a prefix
 selects a topic, and ``finder.drops`` that an error ends only the reading of such a topic.
 
-The base class ``RecordSource`` has the iteration. The cursors of the single consumers stay empty.
+The base class ``RecordSource`` has the iteration. The single consumers share its cursor.
 """
 
 import asyncio
@@ -14,9 +14,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import Finished, offsets_after
 from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
+from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.consuming.record_pages import RecordPage
-from quorumlog.client.consuming.record_source import RecordSource, Wakeup
+from quorumlog.client.consuming.standalone import StandaloneSource
+from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.topic_finder import TopicFinder
+from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.errors import Closed, InvalidArgument, PermissionDenied, QuorumlogError, UnknownTopic
@@ -26,8 +29,11 @@ from quorumlog.types import Start, V
 
 
 @checks_arguments
-class MultiTopicConsumer(RecordSource[V]):
+class MultiTopicConsumer(StandaloneSource[V]):
     """A consumer of several topics. ``AsyncClient.multi_topic_consumer`` creates it.
+
+    Choose it if one loop or handler serves several topics, or all topics with a prefix. It has the
+    methods of ``Consumer``, and calls that name a partition also name its topic.
 
     Iterate over it for single records, or over :meth:`batches`. Topics take turns,
     and so do their partitions. Records of different topics or partitions are in no particular
@@ -37,7 +43,6 @@ class MultiTopicConsumer(RecordSource[V]):
     """
 
     _former_names = ("commit_positions", "position_with")
-    _places = ("topic", "partition")
 
     def __init__(
         self,
@@ -50,6 +55,7 @@ class MultiTopicConsumer(RecordSource[V]):
     ) -> None:
         """Use ``client.multi_topic_consumer``."""
         super().__init__(
+            "",
             Wakeup(options.max_bytes, options.prefetch_bytes),
             is_bounded=options.is_bounded,
             checkpoint=options.checkpoint,
@@ -73,6 +79,11 @@ class MultiTopicConsumer(RecordSource[V]):
     def partitions(self) -> dict[str, tuple[int, ...]]:
         """The partitions that this consumer reads, by topic. Empty before :meth:`open`."""
         return {topic: consumer.partitions for topic, consumer in self._consumers.items()}
+
+    @property
+    def topic_id(self) -> str:
+        """Empty, because each of the topics has its own id."""
+        return ""
 
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read, as ``Consumer.open`` does."""
@@ -142,7 +153,7 @@ class MultiTopicConsumer(RecordSource[V]):
         finally:
             self._adding.discard(topic)
             if topic not in self._consumers:
-                await consumer.close()
+                await consumer._close()
 
     def _add(self, consumer: Consumer[V]) -> None:
         self._consumers = {**self._consumers, consumer.topic: consumer}
@@ -163,7 +174,8 @@ class MultiTopicConsumer(RecordSource[V]):
         self._consumers = {
             topic: other for topic, other in self._consumers.items() if other is not consumer
         }
-        self._tasks.start(consumer.close(), f"close-{consumer.topic}", is_cleanup=True)
+        self._wakeup.streams.forget(consumer._places())
+        self._tasks.start(consumer._close(), f"close-{consumer.topic}", is_cleanup=True)
 
     async def _close(self) -> None:
         if self._affinity.is_unusable:
@@ -175,13 +187,14 @@ class MultiTopicConsumer(RecordSource[V]):
         await self._tasks.clean_up()
         await self._tasks.close()
         for consumer in self._consumers.values():
-            await consumer.close()
+            await consumer._close()
         self._on_closed(self)
 
-    def position(self, topic: str, partition: int) -> int:
-        """Return the offset from which this consumer continues in a partition, as
-        ``Consumer.position`` does."""
-        return self._of(topic).position(partition)
+    def _places(self) -> list[Place]:
+        return [place for each in self._consumers.values() for place in each._places()]
+
+    def _reader_at(self, topic: str, partition: int) -> PartitionReader[V]:
+        return self._of(topic)._reader_of(partition)
 
     def _position_with(self, current: object, topic: str, partition: int) -> int:
         """For programs of earlier releases."""
@@ -196,35 +209,27 @@ class MultiTopicConsumer(RecordSource[V]):
     def _has_uncommitted(self) -> bool:
         return any(each._has_uncommitted() for each in self._consumers.copy().values())
 
-    async def seek(self, topic: str, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
+    async def _seek(self, topic: str, partition: int, start: Start) -> None:
         if topic not in self._consumers and self._finder.matches(topic):
             await self.open()
-        await self._of(topic).seek(partition, start)
-        # An unfinished Arrow stream prevents commits, until the program has sought each partition.
-        if not any(each._stream_starts for each in self._rotation):
-            self._stream = None
-        self._cursor.clear()
+        await self._of(topic)._seek(topic, partition, start)
 
-    def pause(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Pause a partition, all of a topic, or all present ones, as ``Consumer.pause`` does."""
-        for consumer in self._chosen(topic, partition):
-            consumer.pause(partition)
-        self._cursor.clear()
+    def _move(self, topic: str, partition: int, offset: int) -> None:
+        self._of(topic)._move(topic, partition, offset)
 
-    def resume(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition, in all of a topic, or in all."""
-        for consumer in self._chosen(topic, partition):
-            consumer.resume(partition)
+    async def _end_offsets(self, topic: str) -> dict[int, int]:
+        return await self._of(topic)._end_offsets(topic)
+
+    def _set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
+        for consumer in self._chosen(topic):
+            consumer._set_paused(topic, partition, is_paused)
 
     @property
     def paused(self) -> dict[str, tuple[int, ...]]:
         """The partitions that are paused, by topic."""
         return {topic: each.paused for topic, each in self._consumers.items() if each.paused}
 
-    def _chosen(self, topic: str | None, partition: int | None) -> list[Consumer[V]]:
-        if topic is None and partition is not None:
-            raise InvalidArgument(f"partition {partition} needs a topic: pass `topic` too")
+    def _chosen(self, topic: str | None) -> list[Consumer[V]]:
         if not self._is_open:
             raise InvalidArgument("this consumer has no partitions yet: call `open` first")
         if topic is not None and topic not in self._consumers and self._finder.matches(topic):
@@ -241,11 +246,6 @@ class MultiTopicConsumer(RecordSource[V]):
     def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
         if topic in self._consumers:
             self._consumers[topic]._set_stalled(topic, partition, is_stalled)
-
-    def _rewind(self) -> None:
-        self._cursor.clear()
-        for consumer in self._consumers.values():
-            consumer._rewind()
 
     async def commit(
         self, records: Finished | None = None, *, rewind: bool = False
@@ -282,7 +282,7 @@ class MultiTopicConsumer(RecordSource[V]):
     ) -> dict[str, dict[int, int]]:
         """Like :meth:`commit`, with the given next offsets by topic and partition instead of this
         consumer's position."""
-        self._check_no_stream()
+        self._wakeup.streams.check_may_commit()
         consumers = self._consumers  # topics may be dropped during the commits
         committed = {}
         for topic, offsets in positions.items():

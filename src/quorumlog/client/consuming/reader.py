@@ -7,6 +7,7 @@ pass them.
 
 It reads a backlog with calls that never wait at the end of the log, each within an allowance of the
 consumer's budget (``budget.py``). At the end it waits on the node's shared stream (``tail.py``).
+``reader_state.py`` has its states.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING, Final, Generic
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
 from quorumlog.client.consuming.fetch_calls import fetch_request, losses_in
+from quorumlog.client.consuming.reader_state import ReaderState, check_transition
 from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
@@ -136,15 +138,17 @@ class PartitionReader(Generic[V]):
         on_partitions: Callable[[int], None] | None = None,
     ) -> None:
         self.partition = partition
-        self.ended = options.end is not None and offset >= options.end
+        self._state = ReaderState.CREATED
+        if options.end is not None and offset >= options.end:
+            self._enter(ReaderState.ENDED)
         self.error: QuorumlogError | None = None
         self.high_watermark = 0
         self.position = Position(offset)
         self.pages: deque[RecordPage[V]] = deque()
         self.account = Account(budget)
         self.topic = topic
-        self._topic_id = topic_id
-        self._fetched_offset = offset
+        self.topic_id = topic_id
+        self._first_offset = self._fetched_offset = offset
         self._services = services
         self._options = options
         self._on_ready = on_ready
@@ -153,9 +157,10 @@ class PartitionReader(Generic[V]):
         self._max_unread_bytes = (
             min(options.prefetch_bytes, SLOW_PREFETCH_BYTES) + tail.MAX_UNREAD_BYTES
         )
-        self._has_tail = False
-        self._has_failed = False
-        """No response has arrived since the last failure."""
+        self._node_has_tail = False
+        """Whether the last response has offered the shared stream."""
+        self._failures = 0
+        """The attempts that have failed since the last response."""
         self._released_offset = offset
         self._removed: dict[int, int] = {}
         """The end of each range of removed offsets around the pages, by its start."""
@@ -169,8 +174,38 @@ class PartitionReader(Generic[V]):
             SILENCE_LIMIT_S, max(SHORTEST_SILENCE_S, options.retry_timeout_s)
         )
         self._damaged = 0
-        self._has_read = False
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
+
+    def successor_at(self, offset: int) -> "PartitionReader[V]":
+        """Return a new reader of the same partition."""
+        return PartitionReader(
+            self.topic,
+            self.topic_id,
+            self.partition,
+            offset,
+            self._services,
+            self._options,
+            self._budget,
+            self._on_ready,
+            self._on_partitions,
+        )
+
+    def _enter(self, state: ReaderState) -> None:
+        check_transition(self._state, state)
+        self._state = state
+
+    def _fail(self, error: QuorumlogError) -> None:
+        self.error = error
+        if not self.ended:
+            self._enter(ReaderState.FAILED)
+
+    @property
+    def ended(self) -> bool:
+        return self._state is ReaderState.ENDED
+
+    @property
+    def _has_read(self) -> bool:
+        return self._fetched_offset > self._first_offset
 
     @property
     def is_finished(self) -> bool:
@@ -211,7 +246,7 @@ class PartitionReader(Generic[V]):
         from quorumlog.client.consuming.offset_lists import OffsetLists
 
         calls = self._services.leader_calls
-        lists = OffsetLists(calls, self.topic, self._topic_id, self._silence_limit_s)
+        lists = OffsetLists(calls, self.topic, self.topic_id, self._silence_limit_s)
         with suppress(QuorumlogError):  # a metric must not end the reader
             listed = await lists.find(self.partition, "latest")
             self._losses = losses_in(listed)
@@ -262,10 +297,10 @@ class PartitionReader(Generic[V]):
         try:
             await self._read_through_outages()
         except QuorumlogError as error:
-            self.error = error
+            self._fail(error)
         except asyncio.CancelledError:
             # A program that reads on after it has cancelled all tasks must not wait for ever.
-            self.error = Closed("the tasks of this consumer were cancelled: create a new one")
+            self._fail(Closed("the tasks of this consumer were cancelled: create a new one"))
             raise
         finally:
             if self._metrics is not None and not self.ended:  # otherwise its pages still count
@@ -295,10 +330,11 @@ class PartitionReader(Generic[V]):
         avoid: str | None = None
         self._progress_s = self._clock.time()
         while not self.ended:
+            self._enter(ReaderState.FINDING_LEADER)
             address = ""
             try:
                 address = await self._services.routes.leader(
-                    self.topic, self.partition, avoid, self._topic_id
+                    self.topic, self.partition, avoid, self.topic_id
                 )
                 await self._stream_from(address)
                 continue
@@ -306,9 +342,12 @@ class PartitionReader(Generic[V]):
                 failure = error
             if self._metrics is not None and address:
                 self._metrics.requests.count_error(_METHOD, failure.reason)
-            if not self._has_failed:
+            if self._state is ReaderState.ENDED:  # the failure came after the last record
+                return
+            self._enter(ReaderState.BACKING_OFF)
+            if not self._failures:
                 backoff.reset()
-            self._has_failed = True
+            self._failures += 1
             fresh = backoff.fresh
             delay_s = backoff.next_s()
             await self._note_failure(address, failure, self._clock.time() + delay_s)
@@ -342,7 +381,7 @@ class PartitionReader(Generic[V]):
             return
         if address:
             await self._services.leader_calls.note_failure(
-                self.topic, self.partition, address, error, self._topic_id
+                self.topic, self.partition, address, error, self.topic_id
             )
         elif not can_retry(error):
             raise error
@@ -356,20 +395,22 @@ class PartitionReader(Generic[V]):
         """
         if not self._options.follow:
             if await self._catch_up(address):
-                self.ended = True
+                self._enter(ReaderState.ENDED)
             return
         with self._services.tails.reading_from(address) as is_one_of_many:
             is_behind = self._has_read and self._fetched_offset < self.high_watermark
             if is_one_of_many and not (is_behind or self.account.is_paused):
                 await self._read_shared_stream(address)
             while await self._catch_up(address):
-                if not (self._has_tail and await self._read_shared_stream(address)):
+                if not (self._node_has_tail and await self._read_shared_stream(address)):
                     await self._read_own_stream(address)
 
     async def _catch_up(self, address: str) -> bool:
         """Read up to the end of the log. False: the reader has ended, or its leader is in doubt."""
+        if not self.ended:
+            self._enter(ReaderState.CATCHING_UP)
         ready_leader = partial(
-            self._services.routes.ready_leader, self.topic, self.partition, self._topic_id
+            self._services.routes.ready_leader, self.topic, self.partition, self.topic_id
         )
         leader, node = ready_leader(), self._budget.nodes[address]
         self._budget.behind.add(self.account)
@@ -380,19 +421,20 @@ class PartitionReader(Generic[V]):
                 while not self.account.wants_more:
                     self._space_freed = asyncio.get_running_loop().create_future()
                     await self._space_freed
-                async with self.account.allowance(address, is_retry=self._has_failed) as size_bytes:
+                is_retry = self._failures > 0
+                async with self.account.allowance(address, is_retry=is_retry) as size_bytes:
                     # The time that the program takes for its records does not count as an outage.
                     self._progress_s += self._clock.time() - asked_s
                     if ready_leader() not in (None, leader, address):
                         return False
-                    if node.unanswered > unanswered and not self._has_failed:
+                    if node.unanswered > unanswered and not is_retry:
                         # Otherwise the queued topics would time out one after the other.
                         silence = self._silence_of(address)
                         self._services.routes.failed(self.topic, self.partition, address, silence)
                         return False
                     is_older = node.has_allowance is False
                     # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
-                    read = self._fetch if is_older and not self._has_failed else self._consume
+                    read = self._fetch if is_older and not is_retry else self._consume
                     if await read(address, size_bytes):
                         break
             await self._learn_losses()
@@ -432,7 +474,7 @@ class PartitionReader(Generic[V]):
         request = fetch_request(
             self.topic, self.partition, self._fetched_offset, size_bytes, 0, wanted
         )
-        request.topic_id = self._topic_id
+        request.topic_id = self.topic_id
         async with self._wait_at(address):
             response = await self._services.nodes.connection(address).unary(
                 LOG_SERVICE + "Fetch", request, pb.FetchResponse, self._silence_limit_s
@@ -448,6 +490,7 @@ class PartitionReader(Generic[V]):
 
     async def _read_own_stream(self, address: str) -> None:
         """Wait for records with Consume, at a node that lacks or has refused the shared stream."""
+        self._enter(ReaderState.ON_OWN_STREAM)
         request = self._request(follow=True)
         stream = self._services.nodes.connection(address).stream(_METHOD, pb.FetchResponse, request)
         try:
@@ -473,6 +516,7 @@ class PartitionReader(Generic[V]):
 
         Returns False if the node has refused it.
         """
+        self._enter(ReaderState.ON_SHARED_STREAM)
         request = self._request(follow=True)
         request.max_bytes = min(request.max_bytes, tail.MAX_UNREAD_BYTES)
         request.max_lag_bytes = tail.MAX_LAG_BYTES
@@ -520,7 +564,7 @@ class PartitionReader(Generic[V]):
             start=pb.Start(offset=self._fetched_offset),
             max_bytes=self._options.max_bytes,
             follow=follow,
-            topic_id=self._topic_id,
+            topic_id=self.topic_id,
             filter=None if wanted is None else wanted._asdict(),
             methods=readable_methods(),
         )
@@ -545,7 +589,8 @@ class PartitionReader(Generic[V]):
         options, pages, data = self._options, self.pages, response.batches
         self._progress_s = self._clock.time()
         self._clear_outage()
-        self._has_failed, self._has_tail = False, response.has_tail
+        self._failures = 0
+        self._node_has_tail = response.has_tail
         self.high_watermark = response.high_watermark
         if self._on_partitions is not None and (partitions := response.topic_partitions):
             self._on_partitions(partitions)
@@ -567,10 +612,10 @@ class PartitionReader(Generic[V]):
                     pages.append(added)
                     self.account.ready_bytes += added.size_bytes
                     overhead_bytes += page.overhead_bytes
-                if page.next_offset > self._fetched_offset:
-                    self._has_read = True
                 self._fetched_offset = page.next_offset
-                self.ended = page.next_offset == options.end
+                if page.next_offset == options.end:
+                    self._enter(ReaderState.ENDED)
+                    break
         except ProtocolError as error:
             raise error_in(self.topic, self.partition, error) from error
         finally:

@@ -1,40 +1,39 @@
-"""The base class of consumers without a group: turns their pages into what programs ask for.
+"""The base class of all consumers: the methods that programs call, with or without a group.
 
-That can be single records, batches or Arrow record batches. They all come from one cursor
-(``runtime/cursor.py``), which a subclass fills when it is empty. The subclasses are ``Consumer``
-and ``MultiTopicConsumer``. A synchronous consumer wraps one of them, and reads the same cursor from
-the program's thread.
+Single records, batches and Arrow record batches all come from one cursor (``runtime/cursor.py``),
+which is filled from a ``ReaderSet``. A subclass decides which partitions are read, and where their
+offsets are committed: ``StandaloneSource`` without a group, and ``GroupConsumer`` with one. A
+synchronous consumer wraps one of them, and reads the same cursor from the program's thread.
 """
 
 import asyncio
 import sys
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, overload
 
 from quorumlog import lazy
-from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consuming.budget import Budget
+from quorumlog.client.arguments import checks_arguments, start_message
+from quorumlog.client.consuming.call_forms import by_name
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
-from quorumlog.client.consuming.head_start import HeadStart
-from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
+from quorumlog.client.consuming.handling import Handling
+from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.record_pages import PagePart, RecordCursor
+from quorumlog.client.consuming.stream_progress import Place
+from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import InvalidArgument, QuorumlogError, TimedOut, WrongContext
+from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
 from quorumlog.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
-from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime import checks
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.pacer import Pacer
-from quorumlog.runtime.tasks import Tasks
-from quorumlog.types import V
+from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
     from quorumlog.handlers.source import Source
@@ -43,99 +42,87 @@ _TAKE_BYTES: Final = 2 * 1024 * 1024
 """An Arrow stream takes up to this much for one change of threads."""
 
 
+class Steps(Protocol):
+    """From ``step_at_s`` on, a member has to check its lease before it returns a record."""
+
+    step_at_s: float
+
+    @property
+    def now_s(self) -> Callable[[], float]: ...
+
+
 @checks_arguments
 class RecordSource(KeepsFormerNames, Generic[V]):
-    """A source of records. Iterate over it for single records, or over :meth:`batches` for the
-    batches as they were written. Both can be mixed.
+    """The methods of every consumer. Most programs need only :meth:`work` and :meth:`stop`.
+
+    For a loop of your own, iterate over the consumer or over :meth:`batches`. Both can be mixed.
+
+    Attributes:
+        topic: empty if the consumer was created with a list of topics, or with a prefix.
+        group: the name of its consumer group, or None.
     """
 
-    _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
+    group: str | None = None
     _services: "lazy.ReaderServices"
-    _places: ClassVar[tuple[str, ...]]
-    """The Arrow columns that say where a record is from."""
+    _steps: Steps | None = None
 
     def __init__(
-        self, wakeup: "Wakeup", *, is_bounded: bool, checkpoint: str | None, commits_at_stop: bool
+        self, topic: str, wakeup: Wakeup, handling: Handling, *, is_bounded: bool, can_commit: bool
     ) -> None:
-        self._cursor: RecordCursor[V] = RecordCursor()
+        self.topic = topic
+        self._cursor: RecordCursor[V] = wakeup.cursor
         self._wakeup = wakeup
         self._pacer = Pacer()
-        self._tasks = Tasks()
-        self._opening: asyncio.Task[QuorumlogError | None] | None = None
-        self._error: QuorumlogError | None = None
-        self._is_open = False
-        self._handling = Handling(may_commit=commits_at_stop)
-        self._checkpoint = checkpoint
-        self._has_checkpoint = has_checkpoint = checkpoint is not None
-        self._commits_at_stop = has_checkpoint and commits_at_stop
-        """The first ``commit`` ends this: such a program may have buffered the later records."""
-        self._warns_of_rest = self._commits_at_stop
-        """Until the program names what it has finished, it may still expect that commit."""
-        self._has_read_after_stop = False
-        self._watcher = self._handling if has_checkpoint else None
-        self._unconfirmed: ConsumedBatch[V] | None = None
+        self._handling = handling
+        self._watcher = handling if can_commit else None
         self._is_bounded = is_bounded
-        self._fill_factor = 1
-        """A synchronous consumer sets it (``FillFactor``)."""
-        self._stream: object = None
-        """The Arrow stream that has begun, until the program has got all its records."""
         self._streaming = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         await self.open()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        await (self.close() if kind is None else self._close())
-
     @abstractmethod
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read."""
-
-    @abstractmethod
-    async def _try_to_begin(self) -> QuorumlogError | None:
-        """Do the work of :meth:`open`, and reset ``_opening``. Returns the error if it fails."""
-
-    @abstractmethod
-    def _rewind(self) -> None:
-        """Return to the positions at which the last Arrow stream began, and begin another one."""
 
     @abstractmethod
     def _reads(self, topic: str) -> bool:
         """Whether it reads ``topic``, or would if that existed."""
 
     @abstractmethod
-    def _return_to_unfinished(self, topic: str, partition: int) -> None:
-        """Continue at the first record that ``work`` has not finished."""
+    def _places(self) -> list[Place]:
+        """The partitions that it reads now. Any thread may call this."""
 
     @abstractmethod
-    def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None:
-        """As ``Source.set_stalled``."""
+    def _reader_at(self, topic: str, partition: int) -> PartitionReader[V]:
+        """Raises InvalidArgument for a partition that it does not read."""
 
     @abstractmethod
-    def _check_open(self) -> None:
-        """Raise Closed or WrongContext if the consumer cannot be used."""
+    def _move(self, topic: str, partition: int, offset: int) -> None:
+        """As ``ReaderSet.move``."""
 
     @abstractmethod
-    def _next_pages(self) -> list[RecordPage[V]] | None:
-        """The pages at the positions. The list is empty at the end. None: wait for ``_wakeup``."""
+    async def _seek(self, topic: str, partition: int, start: Start) -> None: ...
 
     @abstractmethod
-    async def _commit_processed(self, *, has_finished: bool) -> None:
-        """Commit the processed records. With ``has_finished``, that is all that were returned."""
+    def _set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None: ...
 
     @abstractmethod
-    def _has_uncommitted(self) -> bool:
-        """Whether records were returned since the last commit. Any thread may call this."""
+    async def _end_offsets(self, topic: str) -> dict[int, int]: ...
 
     @abstractmethod
-    async def _close(self) -> None:
-        """Stop reading, without a commit."""
+    async def _fill(self, timeout_s: float | None) -> bool | None:
+        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
+
+    @abstractmethod
+    def _work_source(self, dead_letter_topic: str | None, grace_s: float) -> "Source": ...
+
+    async def _find_partitions(self) -> None:
+        """Wait until the consumer knows with which partitions it begins."""
+        await self.open()
+
+    # -- handlers and stopping -----------------------------------------------------------------
 
     async def work(
         self,
@@ -154,12 +141,33 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         follow: bool | None = None,
         log_messages: bool = False,
     ) -> None:
-        """Call ``handler`` for each record, and move the checkpoint past those that are finished.
+        """Call ``handler`` for each record, and commit those that are finished. Return after
+        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
 
-        ``GroupConsumer.work`` describes the arguments. After the call, the position of each
-        partition is its first unfinished record, also without a checkpoint.
+        Prefer this to a loop of your own, because it never commits an unfinished record. Without
+        a group or a checkpoint, only the position moves.
+
+        A record is finished when its handler has returned, and what that has produced is
+        acknowledged. By default, an exception ends the work and is raised here. The consumer then
+        continues at the first unfinished record of each partition, and so does the next run.
+        Raise ``RetryLater`` if the record is not at fault, which costs no attempt.
+
+        Args:
+            concurrency: the number of handlers that run at once. Records with the same key in a
+                partition keep their order.
+            batch_size: call the handler with a list of up to this many records.
+            batch_wait_s: how long a batch waits for more records.
+            max_attempts: the number of calls for a record. Failures of the cluster do not count.
+            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
+                up to ``max_retry_delay_s``.
+            dead_letter_topic: append a record here and continue, after its last attempt, after
+                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
+            timeout_s: cancel a handler after this time, which is a failed attempt.
+            grace_s: how long a stop or a rebalance waits for handlers. Then they are cancelled.
+            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
+            log_messages: log the messages of all exceptions, although they may quote records.
         """
-        from quorumlog.client.consuming.work import CheckpointSource, check_follow
+        from quorumlog.client.consuming.work import check_follow
         from quorumlog.handlers.drivers import work_in_tasks
         from quorumlog.handlers.options import RecordOptions
 
@@ -175,15 +183,16 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             batch_wait_s=batch_wait_s,
             max_attempts=max_attempts,
         )
-        source = CheckpointSource(self, dead_letter_topic)
+        source = self._work_source(dead_letter_topic, options.grace_s)
         await work_in_tasks(source, handler, options, stop)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
 
-        If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
-        for the records of the client's producers, and commits. It does not with
-        ``auto_commit_s=None``, or if the program has ever called ``commit``.
+        Choose this for a shutdown, and let the ``with`` block close the consumer. If the block ends
+        without an exception, it waits for the records of the client's producers, and commits. It
+        does not with ``auto_commit_s=None``, after ``commit(records)``, or for a checkpoint after
+        any ``commit``.
 
         This returns at once, and is safe in a signal handler and in any thread.
         """
@@ -195,86 +204,135 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
         return self._cursor.is_stopped
 
-    async def close(self) -> None:
-        """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
-        ending = self._ending(asyncio.current_task())
-        await self._end(ending)
-        ending.warn_of_guess()
-
-    async def _open_in_task(self, task_name: str) -> None:
-        """Open the consumer in a task that all callers share. It continues if the first caller is
-        cancelled, for example by a short timeout of ``getmany``."""
-        self._check_open()
-        if self._is_open:
-            return
-        if self._opening is None:
-            self._opening = self._tasks.start(self._try_to_begin(), task_name)
-        opening = self._opening
-        await asyncio.wait([opening])
-        self._check_open()
-        error = opening.result()
-        if error is not None:
-            raise error
-
-    def _fail(self, error: QuorumlogError) -> None:
-        self._error = error
-        self._wakeup.notify()
+    # -- partitions and positions --------------------------------------------------------------
 
     @property
-    def _is_commit_due(self) -> bool:
-        return self._cursor.is_stopped and self._commits_at_stop and self._stream is None
+    def assignment(self) -> "list[lazy.TopicPartition]":
+        """The partitions that this consumer reads now, sorted. Choose this over ``partitions`` in
+        code that serves consumers of one topic and of several."""
+        from quorumlog.client.groups.models import TopicPartition
 
-    def _ending(self, caller: object) -> Ending:
-        """Call this in the thread or task that closes the consumer."""
-        if not self._is_commit_due:
-            if self._cursor.is_stopped and self._warns_of_rest and self._has_uncommitted():
-                warn_of_loss(
-                    "the records since the last `commit` will repeat, because the program may have "
-                    "buffered them: commit after the loop too, or pass `auto_commit_s=None`",
-                    may_raise=False,
-                )
-            return UNFINISHED
-        is_due = not self._has_read_after_stop and self._has_uncommitted()
-        return self._handling.ending(caller, is_stopped=True, is_commit_due=is_due)
+        return [TopicPartition(*place) for place in sorted(self._places())]
 
-    async def _end(self, ending: Ending) -> None:
-        try:
-            if self._is_commit_due and not ending.is_interrupted:
-                has_finished = ending.has_finished or self._has_read_after_stop
-                async with self._services.outputs.shutdown.limit_commit():
-                    await self._commit_processed(has_finished=has_finished)
-        finally:
-            self._commits_at_stop = self._warns_of_rest = False
-            await self._close()
+    @overload
+    def position(self, partition: int) -> int: ...
 
-    def _check_no_stream(self) -> None:
-        """Refuse a ``commit`` during an Arrow stream, which moves the position before it returns
-        the records."""
-        if self._stream is not None:
-            raise InvalidArgument(
-                "the position is ahead of the records that the Arrow stream has returned: read a "
-                "stream to its end before `commit`"
-            )
+    @overload
+    def position(self, topic: str, partition: int) -> int: ...
 
-    async def _fill(self, timeout_s: float | None) -> bool | None:
-        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
-        cursor = self._cursor
-        deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
-        if not self._is_open:
-            await cursor.wait(self.open, timeout_s)
-        is_late = False
-        while self._is_open and not cursor.is_stopped:
-            self._check_open()
-            if (pages := self._next_pages()) is not None:
-                cursor.fill(pages)
-                return bool(pages)
-            if is_late:
-                break
-            is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
-        if not cursor.is_stopped:
-            return None
-        self._has_read_after_stop = True
-        return False
+    def position(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> int:
+        """Return the offset from which this consumer continues in one of its partitions: that of
+        the next record, or of a removed one before it. It can be ahead of the committed offset.
+
+        Call ``position(partition)``, or with several topics ``position(topic, partition)``.
+        """
+        given = by_name(arguments, topic=topic, partition=partition)
+        return self._reader_at(*self._place(given["topic"], given["partition"])).next_offset
+
+    @overload
+    async def seek(self, partition: int, start: Start) -> None: ...
+
+    @overload
+    async def seek(self, topic: str, partition: int, start: Start) -> None: ...
+
+    async def seek(
+        self,
+        *arguments: Any,
+        topic: str | None = None,
+        partition: int | None = None,
+        start: Start | None = None,
+    ) -> None:
+        """Continue from ``start`` in one of this consumer's partitions.
+
+        Call ``seek(partition, start)``, or with several topics ``seek(topic, partition, start)``.
+        Choose this to jump while you read, or after ``OffsetOutOfRange``, also one from ``open``.
+        To move a whole group, reset it instead.
+
+        Before its first read, a member of a group waits here for its partitions. One that has
+        rebalance callbacks does not: it seeks in ``on_assigned``.
+
+        Raises:
+            InvalidArgument: this consumer does not read the partition, or another member has it.
+        """
+        given = by_name(arguments, topic=topic, partition=partition, start=start)
+        start_message(given["start"])  # raises for an invalid start
+        await self._seek(*self._place(given["topic"], given["partition"]), given["start"])
+
+    async def seek_to_beginning(self) -> None:
+        """Continue from the first record of each of this consumer's partitions. Choose this to read
+        everything again in spite of committed offsets, which take precedence over ``start``."""
+        await self._find_partitions()
+        for topic, partition in self._places():
+            await self._seek(topic, partition, "earliest")
+
+    async def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
+        """Return the current end of every partition: the offset that its next record will get.
+
+        Choose this to show progress. To stop at the end, create the consumer with ``follow=False``.
+        A consumer of several topics needs ``topic``. In a group, the result includes the partitions
+        of the other members.
+        """
+        topic = self._topic_for("end_offsets", topic)
+        await self._find_partitions()
+        return await self._end_offsets(topic)
+
+    @overload
+    def pause(self, partition: int | None = None) -> None: ...
+
+    @overload
+    def pause(self, topic: str | None = None, partition: int | None = None) -> None: ...
+
+    def pause(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> None:
+        """Return no records of some partitions until :meth:`resume`. Choose this while they cannot
+        be processed and others can. A consumer that is only slow needs no pause.
+
+        Call ``pause(partition)``, ``pause(topic, partition)``, ``pause(topic)``, or ``pause()`` for
+        all present partitions. The position stays after the last record that was returned. Records
+        that were fetched are kept, unless other partitions need the memory. The consumer does not
+        end while a paused partition has records.
+
+        In a group, a pause ends when the partition is revoked or lost. Partitions that are not
+        assigned are ignored, except by ``pause(partition)`` before the first read. Continue to ask
+        for records: partitions move to other members only then.
+        """
+        self._pause(True, **by_name(arguments, topic=topic, partition=partition))
+
+    @overload
+    def resume(self, partition: int | None = None) -> None: ...
+
+    @overload
+    def resume(self, topic: str | None = None, partition: int | None = None) -> None: ...
+
+    def resume(
+        self, *arguments: Any, topic: str | None = None, partition: int | None = None
+    ) -> None:
+        """Continue at the position in paused partitions, which are named as in :meth:`pause`."""
+        self._pause(False, **by_name(arguments, topic=topic, partition=partition))
+
+    def _pause(self, is_paused: bool, topic: str | None, partition: int | None) -> None:
+        if topic is not None or partition is not None:
+            self._topic_for(f"partition {partition}", topic)
+        self._set_paused(topic, partition, is_paused)
+
+    def _place(self, topic: str | None, partition: int | None) -> Place:
+        number = checks.whole_number("partition", partition)
+        return self._topic_for(f"partition {number}", topic), number
+
+    def _topic_for(self, what: str, topic: str | None) -> str:
+        """Return the topic that a call means. Raises InvalidArgument."""
+        if topic is None:
+            if not self.topic:
+                raise InvalidArgument(f"{what} needs a topic: pass `topic` too")
+            return self.topic
+        if not self._reads(topic):
+            raise InvalidArgument(f"this consumer does not read topic {topic!r}")
+        return topic
+
+    # -- records -------------------------------------------------------------------------------
 
     def _wait(self, timeout_s: float | None) -> Awaitable[bool | None]:
         self._handling.note_read(asyncio.current_task())
@@ -283,12 +341,6 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def _pace(self) -> Awaitable[None]:
         self._cursor.first_page()  # another task may close the consumer, and commit, meanwhile
         return self._pacer.pace()
-
-    def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        if not self._has_checkpoint:
-            return self
-        self._cursor.clear()  # the next wait forgets how an earlier loop has ended
-        return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
         pacer = self._pacer
@@ -301,38 +353,39 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         return record
 
     def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return AsyncBatches(self.next_batch, self._handling)
+        """Iterate over the records in the batches in which they were written. Choose this for
+        speed if those are large. The position moves when a batch is returned."""
+        return AsyncBatches(self._next_batch, self._handling)
 
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         """Return the next batch, or None at the end. An interrupted call loses no records.
 
+        Choose this over :meth:`batches` if the wait needs a timeout.
+
         Raises:
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
+        return await self._next_batch(timeout_s)
+
+    async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         pacer = self._pacer
         pacer.unchecked -= 1
         if pacer.unchecked < 0:
             await self._pace()
+        steps = self._steps
+        if steps is not None and steps.now_s() >= steps.step_at_s:
+            self._cursor.clear()
         while (batch := self._cursor.take_batch(self._watcher)) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):
                 return None
         return batch
 
-    async def _take_part(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
-        """Like :meth:`next_batch`, but return the rest of a page, which costs less per record."""
-        await self._pace()
-        while (part := self._cursor.take_page(max_records)) is None:
-            if not in_time(await self._wait(timeout_s), timeout_s):
-                return None
-        return part
-
     async def getmany(
-        self, timeout_s: float = 0.0, *, max_records: int | None = None
+        self, timeout_s: float = 0.0, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
         """Return up to ``max_records`` records of one partition that have arrived; an empty list if
         there is none in time. The list ends before an undecodable record, for which the next call
-        raises."""
+        raises. Choose this for a polling loop that has other work between its reads."""
         limit = record_limit(max_records)
         self._handling.note_read(asyncio.current_task())
         await self._pace()
@@ -342,34 +395,19 @@ class RecordSource(KeepsFormerNames, Generic[V]):
                 return []
         return records
 
-    async def _take_batch(self) -> ConsumedBatch[V] | None:
-        """For programs of earlier releases: like :meth:`next_batch`, but the position moves only
-        with :meth:`_confirm`, or with the next call."""
-        self._confirm(self._unconfirmed)
-        await self._wait(None)
-        return self._peek_batch()
-
-    def _peek_batch(self) -> ConsumedBatch[V] | None:
-        page = self._cursor.first_page()
-        self._unconfirmed = None if page is None else next(page.batches())
-        return self._unconfirmed
-
-    def _confirm(self, batch: ConsumedBatch[V] | None) -> None:
-        if batch is not None and batch == self._peek_batch():
-            self._cursor.take_batch()
-        self._unconfirmed = None
-
     def to_arrow(
         self, *, json: bool = False, schema: Any = None
     ) -> "AsyncIterator[lazy.RecordBatch]":
         """Iterate over the records as Arrow record batches of one schema. There is at least one.
 
+        Choose this to fill a data frame, because it creates no object for each record.
         The read needs an end: ``follow=False``, or ``end``. The columns are ``partition``,
         ``offset``, ``append_time``, ``event_time``, ``key``, ``headers`` and ``value``, and with
         several topics also ``topic``. The codec is not used. Needs ``quorumlog[arrow]``.
 
         The stream moves the position, so ``commit`` can follow its end. Until a ``commit`` or
-        ``seek``, each further stream begins where the first one began.
+        ``seek``, each further stream begins where the first one began. In a group, a stream ends
+        automatic commits, and the consumer must have no rebalance callbacks.
 
         Args:
             json: replace ``value`` with ``tombstone`` and a column for each field of the JSON
@@ -382,6 +420,29 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             UndecodableValue: a value is no JSON object, or does not fit the columns.
         """
         return ArrowStream(self, json, schema).record_batches()
+
+    def _check_may_stream(self) -> None:
+        if not self._is_bounded:
+            raise InvalidArgument(
+                "an Arrow stream needs an end, and this consumer waits for new records: create it "
+                "with follow=False, or with `end`"
+            )
+
+    def _begin_stream(self) -> object:
+        """Return to the positions at which the last Arrow stream began, and begin another one."""
+        streams = self._wakeup.streams
+        readers = {place: self._reader_at(*place) for place in self._places()}
+        for (topic, partition), reader in readers.items():
+            if "program" in reader.account.pausers:
+                raise InvalidArgument(
+                    f"partition {partition} of {topic!r} is paused, so an Arrow stream "
+                    "would not end: call `resume` first"
+                )
+        for place, reader in readers.items():
+            start = streams.start_in(place, reader.next_offset)
+            if start != reader.next_offset:
+                self._move(*place, start)
+        return streams.begin()
 
 
 def record_limit(max_records: int | None) -> int:
@@ -428,25 +489,21 @@ class ArrowStream:
     def __init__(self, source: RecordSource[Any], json: bool, schema: Any) -> None:
         from quorumlog.arrow.frames import Frames
 
-        if not source._is_bounded:
-            raise InvalidArgument(
-                "an Arrow stream needs an end, and this consumer waits for new records: create it "
-                "with follow=False, or with `end`"
-            )
-        self.frames = Frames(source._places, json, schema)
+        source._check_may_stream()
+        places = ("partition",) if source.topic else ("topic", "partition")
+        self.frames = Frames(places, json, schema)
         self._source = source
-        self._has_begun = False
+        self._streams = source._wakeup.streams
+        self._token: object = None
 
     async def take(self) -> list[PagePart]:
         """The next pages. The list is empty at the end."""
         source = self._source
         async with source._streaming:
-            if not self._has_begun:
-                await source.open()
-                source._rewind()
-                source._stream = self
-                self._has_begun = True
-            if source._stream is not self:
+            if self._token is None:
+                await source._find_partitions()
+                self._token = source._begin_stream()
+            if self._streams.unfinished is not self._token:
                 raise WrongContext(
                     "a newer Arrow stream reads this consumer: create a consumer for each stream"
                 )
@@ -462,8 +519,7 @@ class ArrowStream:
 
     def finish(self) -> None:
         """The program has got all records, so it may commit."""
-        if self._source._stream is self:
-            self._source._stream = None
+        self._streams.finish(self._token)
 
     @complete_read
     async def record_batches(self) -> "AsyncIterator[lazy.RecordBatch]":
@@ -474,35 +530,3 @@ class ArrowStream:
     async def _lists(self) -> AsyncIterator[list[PagePart]]:
         while parts := await self.take():
             yield parts
-
-
-class Wakeup:
-    """Lets one task wait until a reader has a page, an error or its end.
-
-    Attributes:
-        head_start: decides which partition gets the first turn, among all readers that this task
-            waits for. A *reader* fetches one partition.
-        budget: the memory of these readers.
-        work: while ``work`` runs. Its window limits every commit.
-    """
-
-    def __init__(self, max_bytes: int, prefetch_bytes: int) -> None:
-        self.budget = Budget(max_bytes, prefetch_bytes, self.notify)
-        self.work: Source | None = None
-        self.head_start = HeadStart(self.notify)
-        self._waiting: asyncio.Future[bool] | None = None
-
-    def next(self) -> "asyncio.Future[bool]":
-        """Return a future that the next :meth:`notify` sets to True."""
-        if self._waiting is not None and not self._waiting.done():
-            raise WrongContext(
-                "another task waits for the next record of this consumer: iterate a consumer in "
-                "one task, and pass records on to other tasks through an asyncio.Queue"
-            )
-        waiting = self._waiting = asyncio.get_running_loop().create_future()
-        return waiting
-
-    def notify(self) -> None:
-        waiting = self._waiting
-        if waiting is not None and not waiting.done():
-            waiting.set_result(True)

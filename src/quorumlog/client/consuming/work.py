@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
+from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import (
@@ -15,10 +16,9 @@ from quorumlog.errors import (
     QuorumlogError,
     UndecodableValue,
     UnknownTopic,
-    WrongContext,
 )
 from quorumlog.handlers.failures import postponement, reason_of, span_of
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
+from quorumlog.handlers.source import CallBack, Read, Runner, Source
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.runtime import checks
@@ -101,7 +101,7 @@ class TopicSource(Source):
             part = PagePart(page.page, offsets[0], offsets[-1] + 1, *place)
             yield place, RecordChunk(offsets, size_bytes, page.codec, part), records
             if postponed:  # the codec may work again when it is their turn
-                self.window.partitions[place].spent.update(postponed.intersection(offsets))
+                self.window.mark_spent(place, postponed.intersection(offsets))
 
     def _unfinished_among(self, place: Any, records: list[Any]) -> list[Any]:
         return records
@@ -165,23 +165,15 @@ class TopicSource(Source):
             self._producer.abort()
 
 
-class _Readers(Protocol):
-    work: Source | None
-
-    def notify(self) -> None: ...
-
-
 class _Consumer(Protocol):
-    """The part of ``RecordSource`` that ``work`` needs."""
+    """The part of ``StandaloneSource`` that ``work`` needs."""
 
     _cursor: RecordCursor[Any]
     _services: ReaderServices
     _checkpoint: str | None
-    _commits_at_stop: bool
-    _warns_of_rest: bool
+    _wakeup: Wakeup
 
-    @property
-    def _wakeup(self) -> _Readers: ...
+    def _begin_work(self, work: Source) -> None: ...
 
     def _reads(self, topic: str) -> bool: ...
 
@@ -203,12 +195,8 @@ class CheckpointSource(TopicSource):
         self._consumer = consumer
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
-        consumer = self._consumer
-        if consumer._wakeup.work is not None:
-            raise WrongContext(ALREADY_WORKING)
+        self._consumer._begin_work(self)
         super().attach(runner, call_back)
-        consumer._wakeup.work = self
-        consumer._commits_at_stop = consumer._warns_of_rest = False
 
     def _reads(self, topic: str) -> bool:
         return self._consumer._reads(topic)
@@ -239,4 +227,4 @@ class CheckpointSource(TopicSource):
 
     def close(self) -> None:
         super().close()
-        self._consumer._wakeup.work = None
+        self._consumer._wakeup.end_work()

@@ -1,39 +1,37 @@
 """The consumer of a consumer group, for asyncio.
 
-``Member`` has the state of the membership. This module adds the iteration, and calls the program's
-callbacks for each *rebalance*: a change of the partitions that are assigned to this member.
+``RecordSource`` has the methods of all consumers, and ``Member`` the state of the membership. This
+module joins them, and calls the program's callbacks for each *rebalance*: a change of the
+partitions that are assigned to this member.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import contextmanager, suppress
-from math import inf
-from typing import Any, Final, Generic, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch, Finished, offsets_after
 from quorumlog.client.consuming.handling import Ending, Handling
-from quorumlog.client.consuming.record_source import AsyncBatches, in_time
+from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.record_source import RecordSource
 from quorumlog.client.consuming.rotation import FILL_RECORDS
+from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.groups.member import Callback as Callback
 from quorumlog.client.groups.member import Callbacks as Callbacks
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import Closed, QuorumlogError, TimedOut
-from quorumlog.handlers.defaults import (
-    DEFAULT_BATCH_WAIT_S,
-    DEFAULT_MAX_RETRY_DELAY_S,
-    DEFAULT_RECORD_GRACE_S,
-    DEFAULT_RETRY_DELAY_S,
-)
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut
 from quorumlog.program_warnings import warn_of_loss
+from quorumlog.protocol.topic_id import text_of
 from quorumlog.runtime import callables, checks
-from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.pacer import Pacer
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Start, V
+
+if TYPE_CHECKING:
+    from quorumlog.handlers.source import Source
 
 DEFAULT_MAX_RECORDS: Final = 5000
 
@@ -72,36 +70,39 @@ class GroupTransaction(Outputs):
 
 
 @checks_arguments
-class GroupConsumer(KeepsFormerNames, Generic[V]):
+class GroupConsumer(RecordSource[V]):
     """A member of a consumer group, which reads the partitions that the cluster assigns to it.
+
+    Choose it for a service: its processes share the partitions, and continue at the committed
+    offsets. ``client.consumer(topic, group=...)`` creates it. It has all methods of ``Consumer``.
 
     Asking for the next record tells the consumer that the earlier ones are processed. Only then
     does it call the callbacks, hand partitions over, and count records for automatic commits. Only
     one task can iterate at a time. The errors are those of ``Consumer``.
     """
 
+    group: str
     _former_names = ("member", "callbacks")
 
     def __init__(self, member: Member[V], callbacks: Callbacks) -> None:
         """Use ``client.group_consumer``."""
+        options = member.options
+        handling = Handling(may_commit=member.commits_automatically or options.has_on_revoked)
+        super().__init__(
+            options.topic, member.wakeup, handling, is_bounded=not options.follow, can_commit=True
+        )
         self.group = member.group
         self._member = member
+        self._steps = member
+        self._services = member.services.readers
         member.close_with(self)
         self._callbacks = callbacks
-        self._cursor = member.cursor
-        self._handling = Handling(
-            may_commit=self._member.commits_automatically or self._member.options.has_on_revoked
-        )
-        self._pacer = Pacer()
+        self._has_callbacks = any(each is not None for each in callbacks)
         self._closing = asyncio.Lock()
         self._closer: object = None
         for name, callback in callbacks._asdict().items():
             if callback is not None:
                 callables.check_function(f"on_{name}", callback)
-
-    async def __aenter__(self) -> Self:
-        await self.open()
-        return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
@@ -181,12 +182,24 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return is_reader and not ending.is_interrupted
 
     @property
-    def assignment(self) -> list[TopicPartition]:
-        """The partitions that this consumer reads now, sorted."""
-        return self._member.assignment
+    def topic_id(self) -> str:
+        """The id of the topic. Empty before :meth:`open`, and for a list of topics or a prefix."""
+        layout = self._member.layouts.get(self.topic)
+        return "" if layout is None else text_of(layout.id)
+
+    @property
+    def partitions(self) -> Any:
+        """The partitions that are assigned now, in the same form as without a group: a sorted
+        tuple, or for a list of topics or a prefix, a dict of such tuples by topic."""
+        by_topic: dict[str, list[int]] = {topic: [] for topic in list(self._member.layouts)}
+        for topic, partition in self._places():
+            by_topic.setdefault(topic, []).append(partition)
+        if self.topic:
+            return tuple(by_topic.get(self.topic, ()))
+        return {topic: tuple(numbers) for topic, numbers in by_topic.items()}
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
+        self._member.require_step()  # the step forgets how an earlier loop has ended
         return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
@@ -194,21 +207,21 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         pacer.unchecked -= 1
         if pacer.unchecked < 0:
             await self._pace()
+        # As in the base class, which is spared this check for each record.
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
         if now_s() >= member.step_at_s:
             self._cursor.clear()
         while (record := self._cursor.take()) is None:
-            if not await self._step(None):
+            if not await self._wait(None):
                 raise StopAsyncIteration
         return record
 
-    def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
-        """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        return AsyncBatches(self._next_batch, self._handling)
-
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
         """Return the next batch. An interrupted call loses no records.
+
+        Choose this over :meth:`batches` if the wait needs a timeout. Unlike a consumer without a
+        group, a member raises at its end.
 
         Raises:
             TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
@@ -219,99 +232,20 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
             raise no_batch(self._cursor.is_stopped)
         return batch
 
-    async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        pacer = self._pacer
-        pacer.unchecked -= 1
-        if pacer.unchecked < 0:
-            await self._pace()
-        if self._member.now_s() >= self._member.step_at_s:
-            self._cursor.clear()
-        while (batch := self._cursor.take_batch(self._handling)) is None:
-            if not in_time(await self._step(timeout_s), timeout_s):
-                return None
-        return batch
-
     async def getmany(
-        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
+        self, timeout_s: float = 0.0, max_records: int | None = None
     ) -> list[ConsumedRecord[V]]:
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
         list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
-        for which the next call raises."""
+        for which the next call raises. Choose this for a polling loop that has other work between
+        its reads. ``max_records`` is 5,000 by default."""
+        if max_records is None:
+            max_records = DEFAULT_MAX_RECORDS
         max_records = checks.number("max_records", max_records)
         await self._pace_lists()
-        if not await self._step(timeout_s, max_records):
+        if not await self._wait(timeout_s, max_records):
             return []
         return self._cursor.take_many(self._handling.new_list(), max_records)
-
-    async def work(
-        self,
-        handler: Callable[[Any], object],
-        *,
-        concurrency: int = 1,
-        batch_size: int | None = None,
-        batch_wait_s: float = DEFAULT_BATCH_WAIT_S,
-        max_attempts: int = 1,
-        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
-        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
-        dead_letter_topic: str | None = None,
-        timeout_s: float | None = None,
-        stop: asyncio.Event | None = None,
-        grace_s: float = DEFAULT_RECORD_GRACE_S,
-        follow: bool | None = None,
-        log_messages: bool = False,
-    ) -> None:
-        """Call ``handler`` for each record, and commit those that are finished. Return after
-        :meth:`stop`, when the event ``stop`` is set, or at the end without ``follow``.
-
-        A record is finished when its handler has returned, and what that has produced is
-        acknowledged. By default, an exception ends the work and is raised here. The consumer then
-        continues at the first unfinished record of each partition, and so does the next run.
-        Raise ``RetryLater`` if the record is not at fault, which costs no attempt.
-
-        Args:
-            concurrency: the number of handlers that run at once. Records with the same key in a
-                partition keep their order.
-            batch_size: call the handler with a list of up to this many records.
-            batch_wait_s: how long a batch waits for more records.
-            max_attempts: the number of calls for a record. Failures of the cluster do not count.
-            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
-                up to ``max_retry_delay_s``.
-            dead_letter_topic: append a record here and continue, after its last attempt, after
-                ``Reject``, or if it cannot be decoded. The topic is created unless it exists.
-            timeout_s: cancel a handler after this time, which is a failed attempt.
-            grace_s: how long a stop or a rebalance waits for handlers. Then they are cancelled.
-            follow: if given, it must agree with the ``follow`` of the consumer, which decides.
-            log_messages: log the messages of all exceptions, although they may quote records.
-        """
-        from quorumlog.client.consuming.work import check_follow
-        from quorumlog.client.groups.work import GroupSource
-        from quorumlog.handlers.drivers import work_in_tasks
-        from quorumlog.handlers.options import RecordOptions
-
-        check_follow(follow, is_following=self._member.options.follow)
-        options = RecordOptions(
-            concurrency,
-            retry_delay_s,
-            max_retry_delay_s,
-            timeout_s,
-            grace_s,
-            log_messages,
-            batch_size=batch_size,
-            batch_wait_s=batch_wait_s,
-            max_attempts=max_attempts,
-        )
-        source = GroupSource(self._member, self._callbacks, dead_letter_topic, options.grace_s)
-        await work_in_tasks(source, handler, options, stop)
-
-    def stop(self) -> None:
-        """End the iteration after the current record, also while it waits.
-
-        The end of the ``with`` block then waits for the records of the client's producers,
-        commits if commits are automatic, and leaves the group.
-
-        This returns at once, and is safe in a signal handler and in any thread.
-        """
-        self._member.stop()
 
     @property
     def is_stopped(self) -> bool:
@@ -319,18 +253,18 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         A loop around ``getmany`` checks it."""
         return self._cursor.is_stopped or self._member.is_at_end
 
-    def _pace(self) -> Awaitable[None]:
-        self._cursor.first_page()  # a commit during the pause covers the last record
-        return self._pacer.pace()
-
     def _pace_lists(self) -> Awaitable[None]:
         self._member.mark_processed()  # a commit during the pause covers the last list
         return self._pacer.pace()
 
-    async def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
-        """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
-        member = self._member
+    def _wait(
+        self, timeout_s: float | None, max_records: int = FILL_RECORDS
+    ) -> Awaitable[bool | None]:
         self._handling.note_read(asyncio.current_task())
+        return self._fill(timeout_s, max_records)
+
+    async def _fill(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
+        member = self._member
         while isinstance(ready := await member.step(timeout_s, max_records), Rebalance):
             await self._call(ready)
             await member.finish(ready)
@@ -339,42 +273,71 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
     async def _call(self, rebalance: Rebalance) -> None:
         await callables.completed(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
-    def position(self, topic: str, partition: int) -> int:
-        """Return the offset from which this consumer continues in one of its partitions."""
-        return self._member.position(TopicPartition(topic, partition))
+    def _work_source(self, dead_letter_topic: str | None, grace_s: float) -> "Source":
+        from quorumlog.client.groups.work import GroupSource
 
-    async def seek(self, topic: str, partition: int, start: Start) -> None:
-        """Continue from ``start`` in one of this consumer's partitions."""
+        return GroupSource(self._member, self._callbacks, dead_letter_topic, grace_s)
+
+    async def _find_partitions(self) -> None:
+        await self.open()
+        if not self._has_callbacks:  # which may run only during a read
+            await self._member.take_first_assignment()
+
+    def _reads(self, topic: str) -> bool:
+        return self._member.reads(topic)
+
+    def _places(self) -> list[Place]:
+        return list(self._member.assignment)
+
+    def _reader_at(self, topic: str, partition: int) -> PartitionReader[V]:
+        return self._member.reader_at(TopicPartition(topic, partition))
+
+    def _move(self, topic: str, partition: int, offset: int) -> None:
+        self._member.move(TopicPartition(topic, partition), offset)
+
+    async def _seek(self, topic: str, partition: int, start: Start) -> None:
+        await self._find_partitions()
         await self._member.seek(TopicPartition(topic, partition), start)
 
-    def pause(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Return no records of a partition, of a topic, or of all partitions, until :meth:`resume`.
+    def _set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
+        self._member.set_paused(topic, partition, is_paused)
 
-        It applies only to partitions that are assigned now, and ends when they are revoked or lost.
-        Their positions stay after the last record that was returned. Continue to ask for records:
-        partitions move to other members only then.
-        """
-        self._member.set_paused(topic, partition, True)
+    async def _end_offsets(self, topic: str) -> dict[int, int]:
+        return await self._member.end_offsets(topic)
 
-    def resume(self, topic: str | None = None, partition: int | None = None) -> None:
-        """Continue at the position in a paused partition, in all of a topic, or in all."""
-        self._member.set_paused(topic, partition, False)
+    def _check_may_stream(self) -> None:
+        super()._check_may_stream()
+        if self._has_callbacks:
+            raise InvalidArgument(
+                "an Arrow stream reads ahead of the program, so it cannot call rebalance "
+                "callbacks: create the consumer without on_assigned, on_revoked and on_lost"
+            )
+
+    def _begin_stream(self) -> object:
+        stream = super()._begin_stream()
+        self._member.end_automatic_commits()
+        return stream
 
     @property
     def paused(self) -> list[TopicPartition]:
         """The partitions that are paused, sorted."""
         return self._member.paused
 
-    async def commit(self, records: Finished | None = None) -> dict[TopicPartition, int]:
+    async def commit(
+        self, records: Finished | None = None, *, rewind: bool = False
+    ) -> dict[TopicPartition, int]:
         """Store the positions after ``records``, or after all records that were returned. Returns
         those that changed.
 
+        Call this in a loop of your own: :meth:`work` commits by itself.
         After a failed commit, the consumer continues at the positions that the group has.
 
         Args:
             records: a record, a batch, or a list of them. Each also stands for the earlier records
                 of its partition. Those that are committed, or whose partition was revoked, are
                 ignored. From then on, this consumer makes no automatic commits.
+            rewind: let ``records`` move a committed offset back. Without ``records``, a member
+                always stores its positions, also after a backward ``seek``.
 
         Raises:
             AssignmentLost: other members may have the partitions. Nothing was stored.
@@ -382,11 +345,11 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """
         if records is None:
             return await self._member.commit()
-        return await self._member.commit_offsets(offsets_after(records))
+        return await self._member.commit_offsets(offsets_after(records), rewind=rewind)
 
     def transaction(self) -> GroupTransaction:
         """Begin outputs that are committed together with the positions. Outside of ``work``, it
-        needs ``auto_commit_s=None``."""
+        needs ``auto_commit_s=None``. Choose this if each output must be written exactly once."""
         return GroupTransaction(self._member)
 
 

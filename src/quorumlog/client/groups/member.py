@@ -33,19 +33,20 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, Protocol
 from weakref import ref
 
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
+from quorumlog.client.consuming.reader_set import ReaderSet
 from quorumlog.client.consuming.record_pages import RecordCursor
-from quorumlog.client.consuming.record_source import Wakeup
-from quorumlog.client.consuming.rotation import FILL_RECORDS, Rotation
+from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.consuming.topic_finder import TopicFinder
+from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.groups import joining, missing_positions
 from quorumlog.client.groups.ends import GroupEnds
 from quorumlog.client.groups.joining import (
@@ -56,6 +57,7 @@ from quorumlog.client.groups.joining import (
 )
 from quorumlog.client.groups.missing_positions import Entries, MissingPositions
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.output_barrier import ConsumerOutputs
 from quorumlog.client.routing.retry import can_retry
@@ -123,6 +125,8 @@ class MemberOptions(Generic[V]):
     reader: ReaderOptions[V]
     follow: bool
     has_on_revoked: bool = False
+    topic: str = ""
+    """Empty for a list of topics, or a prefix."""
 
     def __post_init__(self) -> None:
         if self.auto_commit_s is not None and not 0.01 <= self.auto_commit_s <= _IDLE_S:
@@ -154,7 +158,7 @@ class Callbacks(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class _Owned:
+class Owned:
     """A partition that is assigned to this member.
 
     Attributes:
@@ -179,7 +183,6 @@ class _Owned:
     served: int
     committed: int
     reader: PartitionReader[Any]
-    reading: "asyncio.Task[None] | None" = None
     is_deleted: bool = False
     requested: int = 0
     finished: FinishedRanges = NO_RANGES
@@ -191,11 +194,26 @@ class _Owned:
     def is_uncommitted(self) -> bool:
         return self.reader.next_offset != self.reader.skip_removed(self.committed)
 
+    def begin_redrive(self, progress: "Progress") -> None:
+        self.redrives[progress.key] = progress
+
+    def drop_finished_redrives(self) -> None:
+        self.redrives = {key: it for key, it in self.redrives.items() if it.stored is not None}
+
+
+class DeadLetterWork(Protocol):
+    """What ``work`` does about dead letters when its member asks."""
+
+    def note_redrive(self) -> None: ...
+
+    async def count_dead_letters(self) -> None:
+        """This precedes each commit."""
+
 
 class _Commit:
     """What one commit stores for a partition. It writes only what the group does not have."""
 
-    def __init__(self, owned: _Owned, position: int, finished: FinishedRanges) -> None:
+    def __init__(self, owned: Owned, position: int, finished: FinishedRanges) -> None:
         self.position = position
         self._owned = owned
         self._finished = finished
@@ -231,7 +249,7 @@ class _Commit:
     def note_stored(self) -> None:
         self._owned.committed, self._owned.committed_finished = self.position, self._finished
         for redrive, value in self._redrives.items():
-            redrive.stored = value
+            redrive.note_stored(value)
 
 
 class Member(Generic[V]):
@@ -246,10 +264,7 @@ class Member(Generic[V]):
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
         has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
-        work: while ``work`` runs. Its records count as returned before they are finished, so its
-            window limits every commit.
-        on_redrive, count_dead_letters: ``work`` sets them. The latter precedes each commit.
-        commits_automatically: with ``auto_commit_s``, until the first :meth:`commit_offsets`.
+        commits_automatically: with ``auto_commit_s``, until :meth:`end_automatic_commits`.
     """
 
     def __init__(
@@ -260,14 +275,13 @@ class Member(Generic[V]):
         self.commits_automatically = options.auto_commit_s is not None
         self.table: AsyncTable[bytes] = AsyncTable(services.port(GROUP_TABLE + group), None)
         self.now_s = services.tables.clock.monotonic_s
-        self.cursor: RecordCursor[V] = RecordCursor()
+        self.wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
+        self.cursor: RecordCursor[V] = self.wakeup.cursor
         self.has_open_transaction = self.is_at_end = False
-        self.work: WorkSource | None = None
-        self.on_redrive: Callable[[], None] | None = None
-        self.count_dead_letters: Callable[[], Awaitable[None]] | None = None
+        self._letters: DeadLetterWork | None = None
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
-        self._services = services
+        self.services = services
         self._shutdown = services.readers.outputs.shutdown
         self._consumer: ref[object] | None = None
         self._finder = TopicFinder(
@@ -281,9 +295,9 @@ class Member(Generic[V]):
         self._declined: dict[str, int] = {}
         """The keys that have assigned partitions of such topics, with their revisions."""
         self._lease: AsyncLease | None = None
-        self._offered: dict[TopicPartition, _Owned] = {}
+        self._offered: dict[TopicPartition, Owned] = {}
         """Assigned, and not shown to the program yet."""
-        self._owned: dict[TopicPartition, _Owned] = {}
+        self._owned: dict[TopicPartition, Owned] = {}
         self._recalled: dict[TopicPartition, None] = {}
         """The partitions in ``_owned`` that have to be revoked."""
         self._lost: list[TopicPartition] = []
@@ -293,17 +307,22 @@ class Member(Generic[V]):
         self._error: QuorumlogError | None = None
         self._outage: QuorumlogError | None = None
         """It is raised once, and the member continues to try to join."""
-        self._last_positions: dict[_Owned, int] = {}
+        self._last_positions: dict[Owned, int] = {}
         """The positions when the last rebalance began."""
         self._has_unfinished = False
         """The program closes without having finished the last records that it got."""
-        self._wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
-        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
+        self._has_begun = False
+        """The program has asked for records, or has waited for its first assignment."""
+        self._early_pauses: set[TopicPartition] = set()
+        """Paused before that, and not assigned since."""
         self._ends: GroupEnds | None = None
         """Only without ``follow``."""
         self._outputs = ConsumerOutputs(services.readers.outputs)
         """The outputs that the client had lost when this member joined."""
         self._tasks = Tasks()
+        self._readers: ReaderSet[TopicPartition, V] = ReaderSet(
+            self.wakeup, self._tasks, _place_of, self._note_move
+        )
         self._following: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()
         self._closing = asyncio.Lock()
@@ -316,7 +335,7 @@ class Member(Generic[V]):
 
     async def open(self) -> None:
         """Join the group, unless that was done. Raises Closed."""
-        services = self._services
+        services = self.services
         services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
         if not (self._is_open or self._is_closed):
             async with self._opening:
@@ -346,7 +365,7 @@ class Member(Generic[V]):
         options = self.options
         layouts = dict(self._layouts)
         lease, seat, revision = await joining.join(
-            self._services,
+            self.services,
             self.table,
             layouts,
             options.start,
@@ -365,7 +384,7 @@ class Member(Generic[V]):
         timeout_s = self.options.reader.retry_timeout_s
         try:
             await joining.join_again(
-                self._services, self.group, self._join, timeout_s, self._note_outage
+                self.services, self.group, self._join, timeout_s, self._note_outage
             )
         except QuorumlogError as error:
             self._fail(error)
@@ -384,7 +403,7 @@ class Member(Generic[V]):
         """
         if self._lease is None or lease not in (None, self._lease) or self._is_closed:
             return
-        self._services.membership_lost(self.group, reason)
+        self.services.membership_lost(self.group, reason)
         self._lease._abandon()
         if self._following is not None:
             self._following.cancel()
@@ -427,8 +446,8 @@ class Member(Generic[V]):
         recalled: list[TopicPartition] = []
         for change in changes:
             parsed = keys.parse_seat_key(change.key)
-            if parsed is None and not change.is_deleted and self.on_redrive is not None:
-                self.on_redrive()  # which writes the only other key of a seat
+            if parsed is None and not change.is_deleted and self._letters is not None:
+                self._letters.note_redrive()  # which writes the only other key of a seat
             if parsed is None or change.is_deleted:
                 continue
             _, what, source = parsed
@@ -471,11 +490,11 @@ class Member(Generic[V]):
                 return  # the group's leader does not know yet that this topic was deleted
             try:
                 if source.number > first_group_of(layout.id):
-                    current = await self._services.layout(source.topic)
+                    current = await self.services.layout(source.topic)
                     raise TopicRecreated(source.topic, text_of(layout.id), text_of(current.id))
                 if position is None:
                     start = self.options.start
-                    missing = MissingPositions(self._services, self.table, lease, layout, start)
+                    missing = MissingPositions(self.services, self.table, lease, layout, start)
                     position = await missing.begin(source)
             except QuorumlogError as error:
                 if not self._finder.drops(source.topic, error):
@@ -488,7 +507,7 @@ class Member(Generic[V]):
             return
         stored = entries.get(position_key(source))
         served = 0 if stored is None else stored.revision
-        owned = self._offered[place] = _Owned(
+        owned = self._offered[place] = Owned(
             place,
             source,
             change.key,
@@ -509,11 +528,11 @@ class Member(Generic[V]):
         """Make the consumer call ``step`` before its next record, and wake a ``step``
         that waits."""
         self.step_at_s = -inf
-        self._wakeup.notify()
+        self.wakeup.notify()
 
     def last_rebalance(self, has_finished: bool) -> Rebalance | None:
         """What to tell the program before ``close``. It is returned only once."""
-        is_unusable = self._services.readers.nodes.affinity.is_unusable
+        is_unusable = self.services.readers.nodes.affinity.is_unusable
         if self._has_announced_end or self._is_closed or is_unusable:
             return None
         self._has_announced_end = True
@@ -553,12 +572,12 @@ class Member(Generic[V]):
             has_finished: the program has also processed the last record that it got.
             has_revoked: its callback for :meth:`last_rebalance` has returned.
         """
-        if self._services.readers.nodes.affinity.is_unusable:
+        if self.services.readers.nodes.affinity.is_unusable:
             return
         self._is_closed = True
         self._consumer = None
         self.cursor.clear()
-        self._wakeup.head_start.end()
+        self.wakeup.head_start.end()
         self._notify()
         if has_finished:
             self.mark_processed()
@@ -571,20 +590,25 @@ class Member(Generic[V]):
             finally:
                 lease, self._lease = self._lease, None
                 revoking = None if lease is None else lease._abandon()
-                self._services.members.pop(self, None)
+                self.services.members.pop(self, None)
                 self._owned.clear()
                 self._last_positions.clear()
-                self._rotation = Rotation(self._wakeup.head_start, self._wakeup.notify)
+                self._readers = ReaderSet(self.wakeup, self._tasks, _place_of)  # frees the pages
                 await self._tasks.close()
                 if revoking is not None:
                     with suppress(TimeoutError):  # the lease expires instead
                         async with self._shutdown.limit():
                             await asyncio.wait([revoking])
 
-    def stop(self) -> None:
-        """Any thread and any signal handler may call this."""
-        self._shutdown.begin()
-        self.cursor.stop()
+    @property
+    def id(self) -> int | None:
+        """The id of its lease. None: it is no member now."""
+        return None if self._lease is None else self._lease.id
+
+    @property
+    def layouts(self) -> Mapping[str, TopicLayout]:
+        """The topics that it subscribes to now."""
+        return self._layouts
 
     def close_with(self, consumer: object) -> None:
         """Leave the group when ``consumer`` has become garbage."""
@@ -592,7 +616,7 @@ class Member(Generic[V]):
 
     def _on_dropped(self, _: object) -> None:
         """The garbage collector calls this in any thread."""
-        if self._following is not None and not self._services.readers.nodes.affinity.is_unusable:
+        if self._following is not None and not self.services.readers.nodes.affinity.is_unusable:
             with suppress(RuntimeError):  # the event loop is closed
                 self._following.get_loop().call_soon_threadsafe(self._close_if_dropped)
 
@@ -603,9 +627,9 @@ class Member(Generic[V]):
         due = self._automatic(self._owned.values())
         if all(position == owned.committed for owned, position in due.items()):
             self._consumer, self.commits_automatically = None, False
-            self._services.tables.tasks.start(self.close(), self.group, is_cleanup=True)
+            self.services.tables.tasks.start(self.close(), self.group, is_cleanup=True)
 
-    def _positions_at_close(self, has_revoked: bool) -> dict[_Owned, int]:
+    def _positions_at_close(self, has_revoked: bool) -> dict[Owned, int]:
         positions = self._automatic(self._owned.values())
         if not self.options.has_on_revoked:
             return positions
@@ -656,7 +680,7 @@ class Member(Generic[V]):
             await joining.announce(table, lease, layouts, options.instance, options.rejoin_ms)
             await joining.wake_assignor(table, lease)
             await joining.store_starts(
-                self._services, table, lease, layouts, options.start, self._finder
+                self.services, table, lease, layouts, options.start, self._finder
             )
             if lease is self._lease:
                 self._announced = layouts
@@ -685,6 +709,37 @@ class Member(Generic[V]):
     def assignment(self) -> list[TopicPartition]:
         return sorted(self._owned)
 
+    async def take_first_assignment(self) -> None:
+        """Before the first :meth:`step`: wait until each partition has an owner, and take those of
+        this member without telling the program of a rebalance."""
+        deadline_s = self.now_s() + self.services.tables.timeout_s
+        while self.awaits_assignment and not await self._is_all_assigned():
+            if self.now_s() >= deadline_s:
+                break  # the rest may be waiting for a static member
+            await asyncio.sleep(_STEP_S)
+        if self.awaits_assignment:
+            self._has_begun = True
+            if self._offered:
+                self._take_offered()
+
+    @property
+    def awaits_assignment(self) -> bool:
+        return self._is_open and not (self._has_begun or self._is_closed or self.cursor.is_stopped)
+
+    async def _is_all_assigned(self) -> bool:
+        if self._error is not None:
+            raise self._error
+        owners = (await StoredGroup.read(self.table)).owners
+        return self._lease is not None and all(
+            (topic, source.partition) in self._offered or owners.get(source) not in (None, self.id)
+            for topic, layout in self._layouts.items()
+            for source in joining.sources_of(topic, layout)
+        )
+
+    def require_step(self) -> None:
+        """Make the consumer call :meth:`step` before its next record. Any thread may call this."""
+        self.step_at_s = -inf
+
     async def step(
         self, timeout_s: float | None, max_records: int = FILL_RECORDS
     ) -> Rebalance | bool | None:
@@ -694,12 +749,13 @@ class Member(Generic[V]):
         Call this only when the program has finished all records that it got.
         """
         cursor, loop = self.cursor, asyncio.get_running_loop()
-        self._rotation.mark_processed()
+        self._has_begun = True
+        self._readers.rotation.mark_processed()
         cursor.clear()
         if not self._is_open:
             await cursor.wait(self.open)
         if not cursor.is_stopped:
-            self._services.readers.nodes.affinity.check_loop(loop)
+            self.services.readers.nodes.affinity.check_loop(loop)
             if self.now_s() >= self.step_at_s and not self._is_closed:
                 await self._let_lease_renew()
         deadline_s = None if timeout_s is None else loop.time() + timeout_s
@@ -708,7 +764,7 @@ class Member(Generic[V]):
             ready = self._ready(max_records)
             if ready is not None or is_late:
                 break
-            is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
+            is_late = not await cursor.wait_for(self.wakeup.next(), deadline_s)
         self.is_at_end = ready is False
         # The partitions of a rebalance may be in the assignment already, so the program is told.
         return False if cursor.is_stopped and not isinstance(ready, Rebalance) else ready
@@ -735,21 +791,13 @@ class Member(Generic[V]):
         if self._outage is not None:
             outage, self._outage = self._outage, None
             raise outage
-        if self._wakeup.budget.has_surplus:
-            for reader in self._rotation.paused_readers():
-                owned = self._owned[TopicPartition(reader.topic, reader.partition)]
-                self._move(owned, reader.next_offset)
-        held_back: Collection[object] = () if self.work is None else self.work.held_back
-        if self._rebalance is not None:
-            held_back = {*held_back, *self._rebalance.partitions}
-        if pages := self._rotation.next_pages(
-            max_records, self.options.reader.max_bytes, held_back
-        ):
+        moving = () if self._rebalance is None else self._rebalance.partitions
+        if pages := self._readers.next_pages(max_records, self.options.reader.max_bytes, moving):
             self.cursor.fill(pages)
             return True
         if self._rebalance is not None:
             return None
-        failed = self._rotation.failed_reader()
+        failed = self._readers.rotation.failed_reader()
         if failed is not None and failed.error is not None:
             if not self._finder.drops(failed.topic, failed.error):
                 failed.raise_error()
@@ -777,28 +825,36 @@ class Member(Generic[V]):
                 continue
             try:
                 await self._store(self._automatic(owned))
-                await ends.update(self._services, lease.id)
+                await ends.update(self.services, lease.id)
             except QuorumlogError as error:
                 if not joining.can_join_again(error):
                     return self._fail(error)
-            self._wakeup.notify()
+            self.wakeup.notify()
 
     def _next_rebalance(self) -> Rebalance:
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
         if self._recalled:
             return Rebalance("revoked", sorted(self._recalled))
+        return Rebalance("assigned", self._take_offered())
+
+    def _take_offered(self) -> list[TopicPartition]:
         offered, self._offered = self._offered, {}
         # Those that have waited longest come first, so that short runs get to all partitions.
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
-            self._rotation.move_to_end(owned.reader)
+            self._readers.add(owned.reader)
+            if self.wakeup.streams.unfinished is not None:
+                self.wakeup.streams.start_in(owned.place, owned.committed)
             self._read(owned)
         # Otherwise the partition whose first fetch returns first would win, whatever the order.
         if turns[0].served < turns[-1].served:
-            self._wakeup.head_start.offer(turns[0].reader, turns[0].served)
-        return Rebalance("assigned", sorted(offered))
+            self.wakeup.head_start.offer(turns[0].reader, turns[0].served)
+        if paused := self._early_pauses.intersection(offered):
+            self._early_pauses -= paused
+            self._readers.set_paused(paused, True)
+        return sorted(offered)
 
     def read_during(self, rebalance: Rebalance | None) -> None:
         """Let :meth:`step` return the records of the other partitions, instead of ``rebalance``."""
@@ -806,12 +862,12 @@ class Member(Generic[V]):
         self.wake()
 
     def wake(self) -> None:
-        self._wakeup.notify()
+        self.wakeup.notify()
 
-    def keeps(self, place: TopicPartition) -> bool:
-        """Whether the program has the partition, and no rebalance is about it."""
+    def kept(self, place: TopicPartition) -> Owned | None:
+        """Return a partition if the program has it, and no rebalance is about it."""
         is_moving = self._rebalance is not None and place in self._rebalance.partitions
-        return place in self._owned and not is_moving
+        return None if is_moving else self._owned.get(place)
 
     async def finish(self, rebalance: Rebalance) -> None:
         """The program's callback has returned. Hand over the partitions that were revoked."""
@@ -834,22 +890,21 @@ class Member(Generic[V]):
             self._layouts[place.topic].id,
             place.partition,
             offset,
-            self._services.readers,
+            self.services.readers,
             options if self._ends is None else replace(options, end=self._ends.of(place)),
-            self._wakeup.budget,
-            self._rotation.note_change,
+            self.wakeup.budget,
+            self._readers.rotation.note_change,
         )
 
-    def _read(self, owned: _Owned) -> None:
-        topic, partition = owned.place
-        owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
+    def _read(self, owned: Owned) -> None:
+        self._readers.start(owned.place)
 
-    def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
+    def _drop(self, places: Iterable[TopicPartition]) -> list[Owned]:
         """Stop reading these partitions, remove them from the assignment, and return them."""
         dropped = [self._owned.pop(place) for place in places]
         for owned in dropped:
-            self._stop_reading(owned)
-            self._rotation.remove(owned.reader)
+            self._readers.remove(owned.place)
+            self.wakeup.streams.forget([owned.place])
             self._recalled.pop(owned.place, None)
         if self.work is not None:
             self.work.runner.set_paused([each.place for each in dropped], False)
@@ -858,42 +913,27 @@ class Member(Generic[V]):
         self.generation += any(each.is_uncommitted for each in dropped)
         return dropped
 
-    def _stop_reading(self, owned: _Owned) -> None:
-        self.cursor.clear()
-        if owned.reading is not None:
-            owned.reading.cancel()
-            self._wakeup.head_start.end()
-
     @property
     def paused(self) -> list[TopicPartition]:
-        return sorted(
-            place
-            for place, owned in self._owned.copy().items()
-            if "program" in owned.reader.account.pausers
-        )
+        return sorted(self._early_pauses.union(self._readers.paused))
 
     def set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
         """Partitions that are not assigned are ignored, because they can be lost at any time."""
-        self._services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
-        if topic is None and partition is not None:
-            raise InvalidArgument(f"partition {partition} needs a topic: pass `topic` too")
-        if topic is not None:
-            self._check_topic(topic)
-        chosen = [
-            place
-            for place in self._owned
-            if topic in (None, place.topic) and partition in (None, place.partition)
-        ]
-        for place in chosen:
-            self._owned[place].reader.account.set_paused(is_paused)
-        if self.work is not None:
-            self.work.runner.set_paused(chosen, is_paused)
-        self._wakeup.head_start.end()
+        self.services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
+
+        def is_chosen(place: TopicPartition) -> bool:
+            return topic in (None, place.topic) and partition in (None, place.partition)
+
+        if not is_paused:
+            self._early_pauses = {each for each in self._early_pauses if not is_chosen(each)}
+        elif topic is None and partition is not None and not self._has_begun:
+            # As without a group. Released programs may rely on the other forms being ignored.
+            self._early_pauses.add(TopicPartition(self.options.topic, partition))
+        self._readers.set_paused(filter(is_chosen, self._owned), is_paused)
         self._notify()
 
     def set_stalled(self, place: TopicPartition, is_stalled: bool) -> None:
-        if place in self._owned:
-            self._owned[place].reader.account.set_paused(is_stalled, by="work")
+        self._readers.set_stalled(place, is_stalled)
 
     def reads(self, topic: str) -> bool:
         return topic in self._finder.names or self._finder.matches(topic)
@@ -907,48 +947,59 @@ class Member(Generic[V]):
     def mark_processed(self) -> None:
         """Count all records that were returned as processed, so that automatic commits
         cover them."""
-        self._rotation.mark_processed()
+        self._readers.rotation.mark_processed()
 
     @property
     def is_processing(self) -> bool:
         """Whether the program has got records since it last asked for more."""
-        return self._rotation.is_processing
+        return self._readers.rotation.is_processing
 
-    def _automatic(self, partitions: Iterable[_Owned]) -> dict[_Owned, int]:
+    def end_automatic_commits(self) -> None:
+        """From now on, asking for more records does not mean that the earlier ones are finished."""
+        self.commits_automatically = False
+
+    def _automatic(self, partitions: Iterable[Owned]) -> dict[Owned, int]:
         """The positions of an automatic commit."""
         if not self.commits_automatically:
             return {}
         return {each: each.reader.processed_offset for each in partitions}
 
-    def _of(self, place: TopicPartition) -> _Owned:
+    def _of(self, place: TopicPartition) -> Owned:
         if place not in self._owned:
             raise InvalidArgument(
-                f"partition {place.partition} of {place.topic!r} is not assigned to this consumer"
+                f"partition {place.partition} of {place.topic!r} is not assigned to this consumer: "
+                "see `assignment`, which changes during reads"
             )
         return self._owned[place]
 
-    def position(self, place: TopicPartition) -> int:
-        return self._of(place).reader.next_offset
+    def reader_at(self, place: TopicPartition) -> PartitionReader[V]:
+        return self._of(place).reader
+
+    async def end_offsets(self, topic: str) -> dict[int, int]:
+        layout = await self.services.layout(topic)  # it may have got further partitions
+        known = self._layouts.get(topic, layout)
+        if known.id != layout.id:
+            raise TopicRecreated(topic, text_of(known.id), text_of(layout.id))
+        found = await self.services.fetches.list_all(topic, layout, "latest")
+        return {partition: each.offset for partition, each in found.items()}
 
     async def seek(self, place: TopicPartition, start: Start) -> None:
         owned = self._of(place)
-        offset = await self._services.offset(place, self._layouts[place.topic].id, start)
+        offset = await self.services.offset(place, self._layouts[place.topic].id, start)
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
-        self._move(owned, offset)
         owned.finished = NO_RANGES
-        if self.work is not None:
-            self.work.runner.note_seek(place, offset)
+        self._readers.seek(place, offset)
 
-    def _move(self, owned: _Owned, offset: int) -> None:
-        self._stop_reading(owned)
+    def move(self, place: TopicPartition, offset: int) -> None:
+        self._readers.move(place, offset)
+
+    def _note_move(self, place: TopicPartition) -> None:
+        self._owned[place].reader = self._readers.readers[place]
         self.is_at_end = False
-        old, owned.reader = owned.reader, self._reader(owned.place, offset)
-        self._rotation.replace(old, owned.reader)
-        self._read(owned)
         self._notify()
 
-    def _committable(self, owned: _Owned, position: int) -> int:
+    def _committable(self, owned: Owned, position: int) -> int:
         """This also brings ``finished`` up to date."""
         if self.work is None or (window := self.work.window.partitions.get(owned.place)) is None:
             return position
@@ -973,11 +1024,22 @@ class Member(Generic[V]):
         if owned is not None and not self._is_closed:
             first = self._committable(owned, owned.reader.next_offset)
             if first < owned.reader.next_offset:
-                self._move(owned, first)
+                self.move(owned.place, first)
+
+    @property
+    def work(self) -> "WorkSource | None":
+        """While ``work`` runs. Its records count as returned before they are finished, so its
+        window limits every commit."""
+        return self.wakeup.work
+
+    def begin_work(self, work: "WorkSource", letters: DeadLetterWork) -> None:
+        self.wakeup.begin_work(work)
+        self._letters = letters
 
     def end_work(self) -> None:
         """All records before the positions are finished, and their outputs are stored."""
-        self.work = self._read_during = self.on_redrive = self.count_dead_letters = None
+        self.wakeup.end_work()
+        self._read_during = self._letters = None
         for owned in self._owned.values():
             owned.redrives = {}
         self.mark_processed()
@@ -990,7 +1052,7 @@ class Member(Generic[V]):
             self.leave("a transaction was aborted while a commit was on its way")
         elif not self._is_closed:
             for owned in [each for each in self._owned.values() if each.is_uncommitted]:
-                self._move(owned, owned.committed)
+                self.move(owned.place, owned.committed)
                 self.generation += 1
         self.known_generation = self.generation
 
@@ -999,6 +1061,10 @@ class Member(Generic[V]):
     ) -> dict[TopicPartition, int]:
         """Commit the positions after the records that were returned, together with ``outputs``."""
         await self.open()
+        if outputs is not None and self.wakeup.streams.unfinished is not None:
+            # The outputs are refused, so their inputs must be delivered again.
+            self.leave("a transaction was committed during an Arrow stream")
+        self.wakeup.streams.check_may_commit()
         self._outputs.skip_flushed()
         try:
             if self._lost or self._lease is None:
@@ -1013,14 +1079,16 @@ class Member(Generic[V]):
             self.known_generation = self.generation
 
     async def commit_offsets(
-        self, offsets: Mapping[str, Mapping[int, int]]
+        self, offsets: Mapping[str, Mapping[int, int]], *, rewind: bool = False
     ) -> dict[TopicPartition, int]:
-        """Move the group forward to ``offsets``, by topic and partition. This ends automatic
+        """Move the group to ``offsets``, by topic and partition. This ends automatic
         commits, which would pass the records that the program has not named."""
         for topic in offsets:
             self._check_topic(topic)
-        self.commits_automatically = self._outputs.trusts_callbacks = False
+        self.end_automatic_commits()
+        self._outputs.trusts_callbacks = False
         await self.open()
+        self.wakeup.streams.check_may_commit()
         self._outputs.skip_flushed()
         if self._lost or self._lease is None:
             raise AssignmentLost(self.group)
@@ -1029,14 +1097,18 @@ class Member(Generic[V]):
             for partition, offset in in_topic.items():
                 owned = self._owned.get(TopicPartition(topic, partition))
                 # After a rebalance or a seek, the record may be delivered again.
-                if owned is not None and owned.committed < offset <= owned.reader.next_offset:
+                if owned is None or offset > owned.reader.next_offset:
+                    continue
+                if rewind:
+                    positions[owned] = owned.reader.skip_removed(offset)
+                elif offset > owned.committed:
                     positions[owned] = max(owned.reader.skip_removed(offset), owned.requested)
         return await self._store(positions)
 
     async def _store(
         self,
-        positions: Mapping[_Owned, int],
-        released: Sequence[_Owned] = (),
+        positions: Mapping[Owned, int],
+        released: Sequence[Owned] = (),
         outputs: AsyncTransaction[bytes] | None = None,
     ) -> dict[TopicPartition, int]:
         """Commit ``positions`` and ``outputs``, and give up the partitions ``released``. Returns
@@ -1068,8 +1140,8 @@ class Member(Generic[V]):
     async def _try(
         self,
         lease: AsyncLease,
-        commits: Mapping[_Owned, _Commit],
-        released: Sequence[_Owned],
+        commits: Mapping[Owned, _Commit],
+        released: Sequence[Owned],
         outputs: AsyncTransaction[bytes] | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
         """Store ``commits`` and ``outputs``, and release partitions. Returns the moved
@@ -1092,8 +1164,8 @@ class Member(Generic[V]):
             try:
                 if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
-                if self.count_dead_letters is not None:
-                    await self.count_dead_letters()
+                if self._letters is not None:
+                    await self._letters.count_dead_letters()
                 # Outputs must be atomic with all positions, so they need a single transaction.
                 for chunk in [touched] if outputs else _chunks(touched, most_redrives):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
@@ -1111,12 +1183,18 @@ class Member(Generic[V]):
                 return AssignmentLost(self.group) if is_lost else error
             for each in changed.values():
                 each.note_stored()
+            if commits and self.wakeup.streams.unfinished is None:
+                self.wakeup.streams.forget(self._owned)
             return moved
 
     async def _wait_for_outputs(self) -> None:
         """Raises the error of an output that was lost, whose input must be delivered again."""
         if (loss := await self._outputs.first_loss()) is not None:
             raise loss
+
+
+def _place_of(reader: PartitionReader[Any]) -> TopicPartition:
+    return TopicPartition(reader.topic, reader.partition)
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:

@@ -6,7 +6,7 @@ from zlib import crc32
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups.jobs import Delivery
-from quorumlog.client.groups.member import Member, Rebalance, _Owned
+from quorumlog.client.groups.member import Member, Owned, Rebalance
 from quorumlog.client.groups.session import Outcome, Session
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import AsyncWatch
@@ -57,7 +57,7 @@ class RelayedMember(Member[Any]):
 
     async def store(self, progress: Mapping[int, tuple[int, FinishedRanges]]) -> None:
         """Commit the progress of those partitions that are still assigned."""
-        offsets: dict[_Owned, int] = {}
+        offsets: dict[Owned, int] = {}
         for place, owned in self._owned.items():
             if place.partition in progress:
                 offsets[owned], owned.finished = progress[place.partition]
@@ -78,7 +78,7 @@ class RelayedMember(Member[Any]):
         _renew_with_group(lease, self.group)
         await super()._follow(lease, seat, revision)
 
-    def _read(self, owned: _Owned) -> None:
+    def _read(self, owned: Owned) -> None:
         pass
 
 

@@ -14,9 +14,9 @@ from quorumlog.client.groups.letters.delivering import Redeliveries
 from quorumlog.client.groups.member import Callbacks, Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import AssignmentLost, QuorumlogError, WrongContext
+from quorumlog.errors import AssignmentLost, QuorumlogError
 from quorumlog.handlers.read_ahead import READ_RECORDS
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Runner
+from quorumlog.handlers.source import CallBack, Runner
 
 _LOST_GRACE_S: Final = 1.0
 """Handlers of lost partitions can finish nothing. But one whose transaction has caused the loss
@@ -36,7 +36,7 @@ class GroupSource(TopicSource):
         dead_letter_topic: str | None,
         grace_s: float,
     ) -> None:
-        super().__init__(member.cursor, member._services.readers, dead_letter_topic)
+        super().__init__(member.cursor, member.services.readers, dead_letter_topic)
         self.group = self.name = member.group
         self.now_s = member.now_s
         self.commit_interval_s = member.options.auto_commit_s or self.commit_interval_s
@@ -55,10 +55,15 @@ class GroupSource(TopicSource):
         return self._member.is_lost
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
-        if self._member.work is not None:
-            raise WrongContext(ALREADY_WORKING)
+        self._member.begin_work(self, letters=self)
         super().attach(runner, call_back)
-        self._member.work = self
+
+    def note_redrive(self) -> None:
+        self._redeliveries.wake()
+
+    async def count_dead_letters(self) -> None:
+        if self._counter is not None:
+            await self._counter.flush()
 
     def _reads(self, topic: str) -> bool:
         return self._member.reads(topic)
@@ -69,10 +74,8 @@ class GroupSource(TopicSource):
         await member.open()
         self.runner.set_paused(member.paused, True)  # for redriven records
         if (topic := self._dead_letter_topic) is not None:
-            self._counter = LetterCounter(member._services, member.table, member.group, topic)
-            member.count_dead_letters = self._counter.flush
+            self._counter = LetterCounter(member.services, member.table, member.group, topic)
             self._counting = self.runner.beside_reading(self._counter.count_earlier(member.reads))
-        member.on_redrive = self._redeliveries.wake
         self.runner.beside_reading(self._redeliveries.run(self.runner))
 
     async def wait(self) -> bool:
@@ -126,7 +129,7 @@ class GroupSource(TopicSource):
         finished, and False if its partition is given up first."""
         place = stored.topic, stored.partition
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        if self._member.work is not self or not self._member.keeps(TopicPartition(*place)):
+        if self._member.work is not self or self._member.kept(TopicPartition(*place)) is None:
             result.set_result(False)
             return result
         number = next(self._numbers)

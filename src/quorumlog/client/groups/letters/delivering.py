@@ -15,7 +15,7 @@ from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
 from quorumlog.client.groups.letters.reading import is_of_group, records_in
-from quorumlog.client.groups.member import Member, _Owned
+from quorumlog.client.groups.member import Member, Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
@@ -55,14 +55,14 @@ class Redeliveries:
     ) -> None:
         self.checking = asyncio.Lock()
         self._member = member
-        self._services = member._services
+        self._services = member.services
         self._deliver = deliver
         self._commit = commit
         self._woken = asyncio.Event()
         self._woken.set()
         self._is_searching = False
         self._found: list[Source] = []
-        self._running: dict[_Owned, bool] = {}
+        self._running: dict[Owned, bool] = {}
         """The partitions that have a task, and whether it has to look for keys again."""
         self._held_bytes = 0
         self._released = asyncio.Event()
@@ -88,7 +88,7 @@ class Redeliveries:
         if self._is_busy():
             return False
         member = self._member
-        numbers = {first_group_of(layout.id) for layout in member._layouts.values()}
+        numbers = {first_group_of(layout.id) for layout in member.layouts.values()}
         others = [at for at in self._found if at.number in numbers and self._owned(at) is None]
         if not others:
             return True
@@ -98,10 +98,10 @@ class Redeliveries:
             if not can_join_again(error):
                 raise
             return False
-        if member._lease is None or self._is_busy():
+        if member.id is None or self._is_busy():
             return False
         # Another owner may be iterating, and so never deliver them.
-        unserved = (None, member._lease.id)
+        unserved = (None, member.id)
         return not any(
             stored.redriven_counts[at] and stored.member_of(at) in unserved for at in others
         )
@@ -109,12 +109,11 @@ class Redeliveries:
     def _is_busy(self) -> bool:
         return self._woken.is_set() or self._is_searching or bool(self._running)
 
-    def _owned(self, origin: Source) -> _Owned | None:
+    def _owned(self, origin: Source) -> Owned | None:
         """None also while a rebalance is about the partition."""
         place = TopicPartition(origin.topic, origin.partition)
-        owned = self._member._owned.get(place)
-        is_kept = owned is not None and owned.source == origin and self._member.keeps(place)
-        return owned if is_kept else None
+        owned = self._member.kept(place)
+        return owned if owned is not None and owned.source == origin else None
 
     async def _search(self) -> None:
         """Find the partitions with redriven records, by reading one key of each."""
@@ -126,14 +125,14 @@ class Redeliveries:
                 after = max(after, f"{keys.REDRIVEN}{origin}/~")
         self._found = found
 
-    async def _serve(self, owned: _Owned) -> None:
+    async def _serve(self, owned: Owned) -> None:
         while self._running[owned] and self._owned(owned.source) is owned:
             self._running[owned] = False
             async with self._turns:
                 await self._keep_trying(partial(self._advance, owned))
         del self._running[owned]
 
-    async def _advance(self, owned: _Owned) -> None:
+    async def _advance(self, owned: Owned) -> None:
         """Deliver the partition's next key, and commit. After an error, this continues with it."""
         if self._owned(owned.source) is not owned:
             return
@@ -150,19 +149,20 @@ class Redeliveries:
         if self._owned(owned.source) is not owned:
             return
         await self._commit()
-        owned.redrives = {key: it for key, it in owned.redrives.items() if it.stored is not None}
+        owned.drop_finished_redrives()
         if owned.redrives and not pending:  # the commit has failed
             await asyncio.sleep(_RETRY_S)
         self._running[owned] = True
 
-    async def _next_key(self, owned: _Owned) -> Progress | None:
+    async def _next_key(self, owned: Owned) -> Progress | None:
         begun = owned.redrives
         progress = next((each for each in begun.values() if each.undelivered), None)
         if progress is None and len(begun) < _MAX_KEYS:
             prefix = f"{keys.REDRIVEN}{owned.source}/"
             page = await self._member.table.list(prefix, limit=len(begun) + 1)
             if entry := next((each for each in page if each.key not in begun), None):
-                progress = begun[entry.key] = Progress(entry.key, entry.value)
+                progress = Progress(entry.key, entry.value)
+                owned.begin_redrive(progress)
         return progress
 
     def _hold(self, size_bytes: int, delivery: "asyncio.Future[bool]") -> None:
@@ -173,7 +173,7 @@ class Redeliveries:
         self._held_bytes += size_bytes
         delivery.add_done_callback(release)
 
-    async def _deliver_rest(self, owned: _Owned, progress: Progress) -> None:
+    async def _deliver_rest(self, owned: Owned, progress: Progress) -> None:
         services, dead = self._services, progress.redrive.dead
         layout = await services.find(dead.topic)
         if layout is not None and dead in sources_of(dead.topic, layout):
@@ -191,10 +191,10 @@ class Redeliveries:
             _log.warning(
                 "dead_letters_deleted", group=self._member.group, topic=dead.topic, records=missing
             )
-            progress.undelivered.clear()
+            progress.skip(progress.undelivered)
 
     async def _deliver_one(
-        self, owned: _Owned, progress: Progress, letter: ConsumedRecord, *, has_events: bool
+        self, owned: Owned, progress: Progress, letter: ConsumedRecord, *, has_events: bool
     ) -> None:
         record = original(letter)._replace(partition=owned.place.partition)
         if not is_of_group(letter, self._member.group) or record.topic != owned.place.topic:
@@ -210,14 +210,16 @@ class Redeliveries:
                 async with self.checking:
                     version = await self._version(owned, record, known)
         if self._owned(owned.source) is owned:
-            progress.undelivered.discard(letter.offset)
-            if version is not None:
-                progress.deliveries[letter.offset] = self._deliver(record, version)
-                self._hold(_size_of(record), progress.deliveries[letter.offset])
+            if version is None:
+                progress.skip([letter.offset])
+            else:
+                delivery = self._deliver(record, version)
+                progress.note_delivery(letter.offset, delivery)
+                self._hold(_size_of(record), delivery)
 
-    async def _version(self, owned: _Owned, record: ConsumedRecord, known: int) -> int | None:
+    async def _version(self, owned: Owned, record: ConsumedRecord, known: int) -> int | None:
         """The version of an event, which earlier releases have not stored. None: it is deleted."""
-        services, topic_id = self._services, owned.reader._topic_id
+        services, topic_id = self._services, owned.reader.topic_id
         page = (
             await services.keyed_calls()
             .in_partition(record.partition)

@@ -1,6 +1,7 @@
 """What the commits of a member store of the redriven records of a partition."""
 
 import asyncio
+from collections.abc import Iterable
 
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.protocol import group_keys as keys
@@ -22,6 +23,17 @@ class Progress:
         self.redrive = keys.decode(Redrive, value) or Redrive("", 0, 0, [])
         self.undelivered = set(self.redrive.offsets)
         self.deliveries: dict[int, asyncio.Future[bool]] = {}
+
+    def note_stored(self, value: bytes | None) -> None:
+        self.stored = value
+
+    def note_delivery(self, offset: int, delivery: "asyncio.Future[bool]") -> None:
+        self.undelivered.discard(offset)
+        self.deliveries[offset] = delivery
+
+    def skip(self, offsets: Iterable[int]) -> None:
+        """These dead letters, or their events, are deleted."""
+        self.undelivered -= set(offsets)
 
     def value(self) -> bytes | None:
         """What a commit at this moment stores."""

@@ -1,0 +1,116 @@
+"""The running readers of a consumer, with or without a group: their tasks, turns and pauses."""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Generic, TypeVar
+
+from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.record_pages import RecordPage
+from quorumlog.client.consuming.rotation import Rotation
+from quorumlog.client.consuming.wakeup import Wakeup
+from quorumlog.runtime.tasks import Tasks
+from quorumlog.types import V
+
+K = TypeVar("K")
+
+
+class ReaderSet(Generic[K, V]):
+    """One reader for each partition. The owner decides which partitions these are.
+
+    Attributes:
+        readers: by the owner's name for the partition, which ``key_of`` returns.
+    """
+
+    def __init__(
+        self,
+        wakeup: Wakeup,
+        tasks: Tasks,
+        key_of: Callable[[PartitionReader[V]], K],
+        on_moved: Callable[[K], None] | None = None,
+    ) -> None:
+        """``on_moved`` is called when a partition has got a new reader."""
+        self._readers: dict[K, PartitionReader[V]] = {}
+        self.readers: Mapping[K, PartitionReader[V]] = self._readers
+        self.rotation: Rotation[V] = Rotation(wakeup.head_start, wakeup.notify)
+        self._reading: dict[K, asyncio.Task[None]] = {}
+        self._wakeup = wakeup
+        self._tasks = tasks
+        self._key_of = key_of
+        self._on_moved = on_moved
+
+    def add(self, reader: PartitionReader[V]) -> None:
+        """Give a new partition the last turn. It is read after :meth:`start`."""
+        self._readers[self._key_of(reader)] = reader
+        self.rotation.move_to_end(reader)
+
+    def start(self, key: K) -> None:
+        reader = self._readers[key]
+        name = f"consume-{reader.topic}-{reader.partition}"
+        self._reading[key] = self._tasks.start(reader.run(), name)
+
+    def remove(self, key: K) -> None:
+        self._stop(key)
+        self.rotation.remove(self._readers.pop(key))
+
+    def move(self, key: K, offset: int) -> None:
+        """Drop the pages of a partition, and read it from ``offset``. It keeps its turn."""
+        self._stop(key)
+        old = self._readers[key]
+        new = self._readers[key] = old.successor_at(offset)
+        self.rotation.replace(old, new)
+        self.start(key)
+        if self._on_moved is not None:
+            self._on_moved(key)
+
+    def seek(self, key: K, offset: int) -> None:
+        """As :meth:`move`, at the program's request."""
+        self.move(key, offset)
+        reader = self._readers[key]
+        place = reader.topic, reader.partition
+        if self._wakeup.work is not None:
+            self._wakeup.work.runner.note_seek(place, offset)
+        self._wakeup.streams.note_seek(place)
+
+    def _stop(self, key: K) -> None:
+        self._wakeup.cursor.clear()
+        if key in self._reading:
+            self._reading.pop(key).cancel()
+            self._wakeup.head_start.end()
+
+    def snapshot(self) -> dict[K, PartitionReader[V]]:
+        """A copy of ``readers``. Any thread may call this."""
+        return self._readers.copy()
+
+    @property
+    def paused(self) -> list[K]:
+        """The partitions that the program has paused. Any thread may read this."""
+        return [key for key, each in self.snapshot().items() if "program" in each.account.pausers]
+
+    def set_paused(self, keys: Iterable[K], is_paused: bool) -> None:
+        readers = [self._readers[key] for key in keys]
+        for reader in readers:
+            reader.account.set_paused(is_paused)
+        if self._wakeup.work is not None:
+            places = [(each.topic, each.partition) for each in readers]
+            self._wakeup.work.runner.set_paused(places, is_paused)
+        if is_paused:
+            self._wakeup.head_start.end()
+        self._wakeup.notify()
+
+    def set_stalled(self, key: K, is_stalled: bool) -> None:
+        """As ``Source.set_stalled``. The partition may be gone."""
+        if key in self._readers:
+            self._readers[key].account.set_paused(is_stalled, by="work")
+
+    def next_pages(
+        self, max_records: int, max_bytes: int, withheld: Collection[object] = ()
+    ) -> list[RecordPage[V]]:
+        """Return the next pages that have arrived, except those of the partitions ``withheld``."""
+        wakeup = self._wakeup
+        if wakeup.budget.has_surplus:  # other partitions need the memory of the paused ones
+            for reader in self.rotation.paused_readers():
+                self.move(self._key_of(reader), reader.next_offset)
+        held_back: Collection[object] = () if wakeup.work is None else wakeup.work.held_back
+        if withheld:
+            held_back = {*held_back, *withheld}
+        return self.rotation.next_pages(max_records, max_bytes, held_back)

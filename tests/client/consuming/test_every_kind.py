@@ -1,0 +1,297 @@
+"""Each method of a consumer, against each kind of consumer, synchronous and with asyncio."""
+
+import asyncio
+import inspect
+from contextlib import ExitStack
+from itertools import count
+
+import numpy
+import pytest
+
+import quorumlog
+from quorumlog import Closed, InvalidArgument, TimedOut, TopicPartition
+from quorumlog.testing import Cluster
+
+KINDS = ("partition", "topic", "topics", "group", "group of topics")
+RECORDS = 3
+LONG_S = 60
+_numbers = count()
+
+
+class InLoop:
+    """Makes each call of an asyncio consumer in its event loop, so that one test fits both."""
+
+    def __init__(self, target, runner):
+        self._target, self._runner = target, runner
+
+    def __getattr__(self, name):
+        member = getattr(self._target, name)
+
+        async def call(arguments, named):
+            result = member(*arguments, **named)
+            return await result if inspect.isawaitable(result) else result
+
+        def run(*arguments, **named):
+            result = self._runner.run(call(arguments, named))
+            return InLoop(result, self._runner) if hasattr(result, "__anext__") else result
+
+        return run if callable(member) else member
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        try:
+            return self.__anext__()
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class Case:
+    """A topic with two partitions. ``named`` is what precedes a partition in a call."""
+
+    def __init__(self, kind, client, admin, stack):
+        self.topic = f"t{next(_numbers)}"
+        self.is_group, self.has_list = "group" in kind, "topics" in kind
+        self.partitions = (0,) if kind == "partition" else (0, 1)
+        self.named = (self.topic,) if self.has_list else ()
+        self.everything = [(each, at) for each in self.partitions for at in range(RECORDS)]
+        self.client, self._stack = client, stack
+        self._options = {"group" if self.is_group else "checkpoint": self.topic}
+        if kind == "partition":
+            self._options["partitions"] = [0]
+        admin.create_topic(self.topic, partitions=2)
+        stack.callback(admin.delete_topic, self.topic, force=True)
+        with admin.producer(self.topic) as producer:
+            for partition in (0, 1):
+                producer.send_many([b"v"] * RECORDS, partition=partition)
+
+    def open(self, **options):
+        options = {"follow": False, **self._options, **options}
+        if self.has_list:
+            consumer = self.client.multi_topic_consumer([self.topic], **options)
+        else:
+            consumer = self.client.consumer(self.topic, **options)
+        self._stack.callback(consumer.close)
+        consumer.open()
+        return consumer
+
+    def left_after(self, consumer):
+        """The records of the next run."""
+        consumer.close()
+        return places(self.open())
+
+
+def places(records):
+    return sorted((each.partition, each.offset) for each in records)
+
+
+@pytest.fixture(scope="module", params=["synchronous", "asyncio"])
+def clients(request):
+    with Cluster(1) as cluster, cluster.client() as admin, asyncio.Runner() as runner:
+        if request.param == "synchronous":
+            yield admin, admin
+        else:
+            client = InLoop(cluster.async_client(), runner)
+            yield client, admin
+            client.close()
+
+
+@pytest.fixture(params=KINDS)
+def case(request, clients):
+    with ExitStack() as stack:
+        yield Case(request.param, *clients, stack)
+
+
+only_groups = pytest.mark.parametrize("case", ["group"], indirect=True)
+
+
+@pytest.mark.parametrize("prefix", ["Async", "Sync"])
+def test_all_kinds_have_the_same_methods_with_the_same_parameters(prefix):
+    def members(kind):
+        found = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
+        return {
+            name: list(inspect.signature(each).parameters.values()) if callable(each) else None
+            for name, each in found.items()
+        }
+
+    names = "Consumer", "MultiTopicConsumer", "GroupConsumer"
+    kinds = [getattr(quorumlog, prefix + name) for name in names]
+    plain, several, group = map(members, kinds)
+    del group["transaction"]
+    assert plain == several == group
+    assert all(issubclass(one, other) == (one is other) for one in kinds for other in kinds)
+
+
+def test_end_offsets_and_what_a_consumer_reads(case):
+    consumer = case.open()
+    ends = dict.fromkeys(case.partitions, RECORDS)
+    assert consumer.end_offsets(topic=case.topic) == ends
+    assert consumer.assignment == [TopicPartition(case.topic, each) for each in case.partitions]
+    assert consumer.group == (case.topic if case.is_group else None)
+    if case.has_list:
+        assert consumer.partitions == {case.topic: case.partitions}
+        assert consumer.topic == consumer.topic_id == ""
+    else:
+        assert consumer.end_offsets() == ends
+        assert (consumer.topic, consumer.partitions) == (case.topic, case.partitions)
+        assert consumer.topic_id == case.client.describe_topic(case.topic).id
+
+
+def test_each_way_to_read_returns_all_records(case):
+    def batch_by_batch():
+        return [each for _ in case.partitions for each in consumer.next_batch(LONG_S)]
+
+    def work():
+        handled = []
+
+        async def handle(record):
+            handled.append(record)
+
+        consumer.work(handle if isinstance(consumer, InLoop) else handled.append)
+        return handled
+
+    consumer = case.open(start="latest")
+    for read in (
+        lambda: consumer,
+        lambda: [each for batch in consumer.batches() for each in batch],
+        lambda: [each for _ in case.everything for each in consumer.getmany(LONG_S, 1)],
+        lambda: [each for some in iter(lambda: consumer.getmany(LONG_S), []) for each in some],
+        batch_by_batch,
+        work,
+    ):
+        consumer.seek_to_beginning()
+        assert places(read()) == case.everything
+
+
+def test_seek_and_position_take_each_form_also_before_the_first_read(case):
+    consumer, topic = case.open(), case.topic
+    forms = [
+        ((topic, 0), {}),
+        ((topic, numpy.int64(0)), {}),
+        ((topic,), {"partition": 0}),
+        ((), {"topic": topic, "partition": 0}),
+    ]
+    if not case.has_list:
+        forms += [((0,), {}), ((), {"partition": 0})]
+    for arguments, named in forms:
+        consumer.seek(*case.named, 0, numpy.int64(1))
+        assert consumer.position(*arguments, **named) == 1
+        consumer.seek(*arguments, **named, start=2)
+        assert consumer.position(*case.named, 0) == 2
+        consumer.pause(*arguments, **named)
+        assert consumer.paused
+        consumer.resume(*arguments, **named)
+        assert not consumer.paused
+    assert places(consumer) == case.everything[2:]
+
+
+def test_wrong_calls_are_refused(case):
+    consumer = case.open()
+    for call in (consumer.position, consumer.pause, consumer.resume):
+        with pytest.raises(InvalidArgument, match="does not read topic 'other'"):
+            call("other", 0)
+        with pytest.raises(InvalidArgument, match="partition must be"):
+            call(case.topic, "0")
+        with pytest.raises(TypeError, match="multiple values"):
+            call(0, partition=0)
+        with pytest.raises(TypeError, match="at most"):
+            call(case.topic, 0, 0)
+        if case.has_list:
+            with pytest.raises(InvalidArgument, match="needs a topic"):
+                call(0)
+    with pytest.raises(InvalidArgument, match="partition 7"):
+        consumer.seek(*case.named, 7, 0)
+    with pytest.raises(InvalidArgument, match="a start must be"):
+        consumer.seek(*case.named, 0)
+
+
+def test_a_paused_partition_waits_for_resume(case):
+    consumer = case.open()
+    if case.has_list:
+        consumer.seek_to_beginning()  # a member ignores this form until it has the partition
+    consumer.pause(*case.named, 0)
+    others = case.everything[RECORDS:]
+    assert places(next(consumer) for _ in others) == others
+    with pytest.raises(TimedOut):
+        consumer.next_batch(0.02)
+    consumer.resume()
+    assert places(consumer) == case.everything[:RECORDS]
+
+
+@pytest.mark.parametrize("rewind", [False, True])
+def test_the_commit_of_a_record_moves_back_only_with_rewind(case, rewind):
+    consumer = case.open(auto_commit_s=None)
+    first = min(consumer, key=lambda each: (each.partition, each.offset))
+    consumer.commit()
+    consumer.commit(first, rewind=rewind)
+    assert case.left_after(consumer) == (case.everything[1:RECORDS] if rewind else [])
+
+
+def test_a_close_after_stop_commits(case):
+    consumer = case.open(follow=True)
+    first = next(consumer)
+    assert not consumer.is_stopped
+    consumer.stop()
+    assert consumer.is_stopped
+    assert list(consumer) == []
+    assert sorted(case.left_after(consumer) + places([first])) == case.everything
+
+
+def test_the_results_that_differ_are_the_released_ones(case):
+    consumer, topic = case.open(auto_commit_s=None), case.topic
+    list(consumer)
+    consumer.pause(topic, 0)
+    ends = dict.fromkeys(case.partitions, RECORDS)
+    results = consumer.paused, consumer.commit()
+    if case.is_group:
+        assert results == ([(topic, 0)], {(topic, each): RECORDS for each in ends})
+        with pytest.raises(Closed):
+            consumer.next_batch()
+    else:
+        assert results == (({topic: (0,)}, {topic: ends}) if case.has_list else ((0,), ends))
+        assert consumer.next_batch() is None
+
+
+def test_arrow_streams_repeat_until_a_commit(case):
+    def streamed():
+        rows = [row for batch in consumer.to_arrow() for row in batch.to_pylist()]
+        assert all(("topic" in row) == case.has_list for row in rows)
+        return sorted((row["partition"], row["offset"]) for row in rows)
+
+    consumer = case.open()
+    assert streamed() == streamed() == case.everything
+    consumer.commit()
+    assert streamed() == case.left_after(consumer) == []
+
+
+def test_nothing_commits_an_unfinished_arrow_stream(case):
+    consumer = case.open()
+    stream = iter(consumer.to_arrow())
+    next(stream)
+    with pytest.raises(InvalidArgument, match="read a stream to its end"):
+        consumer.commit()
+    consumer.stop()
+    assert case.left_after(consumer) == case.everything
+
+
+@only_groups
+def test_a_member_cannot_seek_in_the_partition_of_another(case):
+    first = case.open()
+    first.seek(0, 1)
+    with pytest.raises(InvalidArgument, match="not assigned"):
+        case.open().seek(0, 2)
+
+
+@only_groups
+def test_no_call_takes_partitions_behind_the_back_of_on_assigned(case):
+    told = []
+    consumer = case.client.group_consumer(
+        case.topic, case.topic, follow=False, on_assigned=told.extend
+    )
+    assert consumer.end_offsets() == {0: RECORDS, 1: RECORDS}
+    with pytest.raises(InvalidArgument, match="callbacks"):
+        consumer.to_arrow()
+    assert places(consumer) == case.everything
+    assert sorted(told) == consumer.assignment
+    consumer.close()
