@@ -265,6 +265,7 @@ def test_arrow_streams_repeat_until_a_commit(case):
     assert streamed() == case.left_after(consumer) == []
 
 
+@pytest.mark.filterwarnings("ignore:the records since the last `commit` will repeat")
 def test_nothing_commits_an_unfinished_arrow_stream(case):
     consumer = case.open()
     stream = iter(consumer.to_arrow())
