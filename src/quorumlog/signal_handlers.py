@@ -13,6 +13,10 @@ counts as ordinary code: in a codec, its exception becomes the cause of the type
 
 Use it only where nothing else tells. Storage code asks ``log/segments/disk_errors.py``,
 and no handler runs on a thread of the library.
+
+One check at the edge of the API would come too late where an error selects a fallback, such as the
+next member of a union. Catching only ``ValueError`` and ``TypeError`` would change the errors that
+released programs get from their codecs.
 """
 
 import signal

@@ -214,6 +214,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         appears when it is complete and durable. This process writes it, and needs twice its space
         for a moment.
 
+        An encrypted copy (``keys="FILE"``) has no key indexes. The first read by key builds them,
+        which can time out for millions of events. Do that once without ``mode=ro``, which cannot
+        save them.
+
         Args:
             keys: the path of a key file, with which the copy is encrypted. Required if the data is.
 
@@ -700,6 +704,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
     ) -> "lazy.GroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
+
+        Callbacks run between records, in the thread or task that iterates. During ``work``,
+        handlers of other partitions may run meanwhile. With asyncio, callbacks can be
+        ``async def``.
 
         Args:
             topics: one topic, or up to 1,000. A name that ends with ``*`` is a prefix, as in

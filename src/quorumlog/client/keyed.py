@@ -19,6 +19,9 @@ to the event loop.
 Reads come in pages, whose number of items adapts to the sizes of the items. Concurrent reads in
 one partition share a call too. A read joins only a call that is not sent yet, so it sees every
 append that was acknowledged before it began.
+
+Reads share a call through the hint ``ReadKeyRequest.more``, because older relays would refuse a new
+method.
 """
 
 import uuid

@@ -1,4 +1,8 @@
-"""The deadline that the closes of one client share after a stop (docs/design/client.md)."""
+"""The deadline that the closes of one client share after a stop (docs/design/client.md).
+
+It does not limit a close that began before the stop, and the stop of a subscription does not start
+it.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -184,6 +184,11 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
     def lease(self, ttl_s: float = DEFAULT_TTL_S) -> Granting[AsyncLease]:
         """Create a lease, which is renewed in the background. Its keys are deleted when it ends.
 
+        Restarts and pauses normally do not extend a TTL. But a new leader that has itself been down
+        needs the clock of the node that made the last write. If that node is down, or its machine
+        has rebooted or had its clock set, everything expires later by up to 10 s, plus the time in
+        which no replica ran.
+
         Args:
             ttl_s: the lease ends this long after its last renewal. 0.1 or more.
         """

@@ -98,6 +98,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
 
     A forked process cannot use the log of its parent. It can open the log after the parent has
     closed it.
+
+    A signal handler may call ``close``. Other calls from a handler can deadlock.
     """
 
     _former_names = (

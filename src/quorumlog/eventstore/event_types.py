@@ -105,6 +105,17 @@ class EventTypes(KeepsFormerNames):
     A store without registered classes takes and returns plain data, such as dicts. As soon as one
     class is registered, all types have to be. So a misspelt name is an error.
 
+    An append refuses a value that would be read back changed:
+
+    - pydantic's ``SecretStr``, or an excluded field with a value. Use ``str`` with a subject, or
+      remove the value.
+    - Infinity and NaN in JSON. Use None, or the codec ``msgpack``.
+    - A time, ``UUID``, set or model in a field of type ``Any``. Declare the type of the field.
+    - A value that fits another member of its union, such as a UUID's text. Use the exact type, and
+      give dataclasses with the same fields a ``Literal`` field.
+    - A subclass in a field of its base class. Declare a union of the subclasses.
+    - A value that a validator changes each time it runs. Convert it before you create the event.
+
     Args:
         codec: the name of the codec for new events whose class names none: ``json``,
             ``msgpack``, or one of ``codecs``.
@@ -167,6 +178,10 @@ class EventTypes(KeepsFormerNames):
         subject: str | None = None,
     ) -> None:
         """Register ``cls`` for the events of type ``name``.
+
+        The fields of a dataclass can be simple types, ``datetime``, ``timedelta``, ``UUID``,
+        ``Decimal``, enums, other dataclasses, and lists, tuples, sets, dicts and unions of these. A
+        ``type`` alias must not be generic or recursive.
 
         Args:
             cls: a dataclass, a pydantic model, a class of protobuf messages, or ``dict`` for plain

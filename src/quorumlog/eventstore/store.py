@@ -148,6 +148,9 @@ class EventStore:
 
         Deleted and truncated events are returned until compaction removes them.
 
+        It reads as you go, so the first events with ``reverse`` are a cheap page of the newest. For
+        the next page, start at the last event's ``position - 1``, unless its position is 0.
+
         Args:
             start: the first position to return, or a time: events appended from then on. None: from
                 the beginning.
@@ -202,6 +205,8 @@ class EventStore:
 
         There is no gap and no duplicate. To continue in another process, store the ``position`` of
         the subscription, and pass it as ``start``.
+
+        With ``allow_follower``, new events arrive once about 15 s late if the follower hangs.
 
         Args:
             stream: only events of this stream.
@@ -382,6 +387,9 @@ class EventStore:
         Prefer it to ``load`` and ``append`` when new events depend on the state of their stream: it
         folds the events, and decides again after a conflict.
 
+        A snapshot can hold your own classes, built-in values and collections, enums, times,
+        ``UUID`` and ``Decimal``, up to 1 MiB.
+
         Args:
             cls: ``cls()`` is the state before the first event.
             fold: gets the state and an event. It changes the state, or returns a new one.
@@ -439,6 +447,8 @@ class EventStore:
 
         From now on, the data of all events with this subject is lost, also in backups. The events
         remain, with their types, times and metadata: see :attr:`Event.is_erased`.
+
+        Pass the value of the subject field, such as a ``UUID``.
 
         Raises:
             InvalidArgument: ``subject`` has a type that no subject field declares, and no key.

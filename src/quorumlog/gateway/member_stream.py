@@ -1,6 +1,10 @@
 """One call of ``JoinGroup``: its window, its acknowledgements, its heartbeats and its end.
 
 What differs between consumer groups and queues is in a ``Membership``.
+
+Only an announced stop spares the attempts of the jobs that were sent. A closed stream proves
+nothing, because a failing program closes it too. ``stop`` and ``retry_later`` are hints, because an
+older node's refusal would end the call, at the cost of an attempt for every job.
 """
 
 import asyncio

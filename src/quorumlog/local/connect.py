@@ -43,6 +43,12 @@ def connect(
 
     Nothing is opened before its first call, so it can be created before a fork.
 
+    Pass a ``Path`` for a directory with ``?`` or ``#`` in its name. Write ``file:2024/`` for a name
+    of digits, which would otherwise mean a port.
+
+    The name after ``memory:`` must not be a number. SQLite's spellings ``:memory:`` and
+    ``file:NAME?mode=memory&cache=shared`` work too.
+
     Args:
         address: ``memory:`` for new data that ends with this client, and ``memory:NAME`` for data
             that the clients of this process share. ``file:data/`` or a ``Path`` for a directory,

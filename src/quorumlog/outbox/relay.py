@@ -56,6 +56,14 @@ class AsyncRelay:
 
     ``async with`` runs it in the background until the block ends.
 
+    Before PgBouncer 1.21, turn prepared statements off in the engine's ``connect_args``. With
+    psycopg, set ``prepare_threshold`` to None. With asyncpg, set ``statement_cache_size`` and
+    ``prepared_statement_cache_size`` to 0, and ``prepared_statement_name_func`` to
+    ``lambda: f"s{uuid4().hex}"``.
+
+    A relay opens one connection outside the engine's pool. It does not wait for open transactions:
+    it appends a locked row and deletes it later, and pauses only when 900 such rows are locked.
+
     Args:
         engine: an ``AsyncEngine``, or an ``Engine``, which the relay uses in a thread. Or a
             connection of Django, with whose settings the relay opens its own.

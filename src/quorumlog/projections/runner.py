@@ -26,6 +26,17 @@ class ProjectionRunner(RunnerBase[EventStore]):
 
     As a context manager, and after :meth:`start`, it runs in a thread. :meth:`run` and
     :meth:`catch_up` run in the calling thread. Any thread may call the other methods.
+
+    If the active runner is killed, another takes over within 1 s with SQLite, and usually within
+    11 s with PostgreSQL or MySQL. A runner that freezes inside a transaction is replaced after
+    ``timeout_s``. In MySQL, that needs the same user for all runners, and MySQL 8.0 or MariaDB
+    10.6. With SQLite, a frozen runner keeps its lock.
+
+    With PostgreSQL or MySQL, an event that takes longer than ``timeout_s`` (30 s) is retried on a
+    new connection, with twice the time. A runner can interrupt psycopg, psycopg2, pg8000 and
+    PyMySQL. For other drivers, and for connecting, set the driver's own timeouts.
+
+    A runner runs once. To continue later, create a new one.
     """
 
     _subscription: Subscription | None = None

@@ -40,6 +40,10 @@ def deliver_after(delay_s: float) -> dict[str, bytes]:
 
     Pass them as ``headers`` to ``producer.send``. For a fixed time, use ``deliver_at``. Consumers
     other than queues get the record at once.
+
+    After a clock was ahead, new records have timestamps in the future. Their delay counts from when
+    the queue reads them. A job that a queue had already scheduled by the wrong clock keeps that
+    time: send it again.
     """
     return {DELAY_MS: b"%d" % delay_ms("delay_s", delay_s)}
 

@@ -123,6 +123,9 @@ def memory_client(**settings: Any) -> MemoryClient:
 
     ``async with`` gives an ``AsyncClient``, and ``with`` a ``Client``. The end of the block closes
     the client and the node.
+
+    With ``async with``, the node runs in your event loop, which a synchronous ``Client`` would
+    block.
     """
     return MemoryClient(MemoryNode(**settings))
 

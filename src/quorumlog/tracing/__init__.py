@@ -53,6 +53,8 @@ def process(records: object, *, group: str | None = None) -> AbstractContextMana
     span of several records has links to their producers. An exception of the block is recorded, and
     passed on.
 
+    A loop needs this call, because an iterator learns of neither an exception nor a ``break``.
+
     Args:
         records: a record, a job or an event; a list of them; or a batch.
         group: the name of the consumer group, for the attribute of the span. A job has its own.

@@ -7,6 +7,8 @@ while the event loop is blocked, and the responses wait inside gRPC.
 Readers at the end of their partitions get responses without an allowance. A *reserve* above the
 limit takes these. If that is full too, responses are dropped, and fetched again with an allowance.
 docs/design/read-path.md has the reasons.
+
+With a single partition, the link is idle for one round trip after each allowance.
 """
 
 import asyncio

@@ -193,6 +193,9 @@ class Consumer(StandaloneSource[V]):
         With the start ``latest``, the consumer returns the records that are appended after this
         call.
 
+        Entering the ``with`` block calls this. To handle a bad ``start`` with ``seek``, call it
+        before the block.
+
         Raises:
             UnknownTopic, PartitionOutOfRange, OffsetOutOfRange, InvalidArgument.
             TopicRecreated: the topic was deleted and created again, and the offsets in ``start`` or

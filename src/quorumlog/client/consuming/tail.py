@@ -6,6 +6,9 @@ to its reader with a plain call, so on TCP a message wakes only the consumer's t
 
 The stream only saves CPU time. Whatever ends a subscription, its reader continues with ``Consume``,
 which stays within the budget of its consumer and reports the errors.
+
+While a program blocks its event loop, the transport buffers one window of this stream for each
+node, outside that budget.
 """
 
 import asyncio

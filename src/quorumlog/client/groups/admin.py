@@ -528,6 +528,9 @@ class Group:
 
         In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
 
+        Redriven records count as lag until they are finished. A member with ``follow=False``
+        finishes those of its partitions before ``work`` returns.
+
         Args:
             count: only this number of the first ones that :meth:`dead_letters` returns. None: all.
         """
@@ -627,6 +630,9 @@ class SyncGroup(Handle):
         """Deliver the dead letters of ``topic`` again, only to this group. Returns their number.
 
         In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
+
+        Redriven records count as lag until they are finished. A member with ``follow=False``
+        finishes those of its partitions before ``work`` returns.
 
         Args:
             count: only this number of the first ones that :meth:`dead_letters` returns. None: all.

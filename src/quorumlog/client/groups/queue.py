@@ -231,6 +231,8 @@ class Queue(KeepsFormerNames, Generic[V]):
 
         This never waits or raises, so a signal handler or any thread can call it at any time. The
         jobs that the program has can be settled until the queue is closed.
+
+        After it, ``get`` raises ``TimedOut`` at once, so poll ``while not queue.is_stopped``.
         """
         self._shutdown.begin()
         self._is_stopped = True

@@ -5,6 +5,8 @@ The first call starts a *search*: a probe of the node's own address and, if that
 probe through each server. No request is sent before a probe has succeeded, so a failed search
 leaves no write in doubt. A direct path is final. A relayed one lasts until its connection fails, or
 the node's own address responds.
+
+Relaying after each failed direct call would add an attempt to every failover.
 """
 
 import asyncio

@@ -38,6 +38,11 @@ class Aggregates(Generic[S]):
         """The state after all events of ``stream``. Choose it for queries. To change the stream,
         call ``execute``, which gets the state itself.
 
+        A time includes all events of its millisecond. Only a store object's own last 10,000 appends
+        can be told apart more finely, so keep a ``version`` for an exact point.
+
+        In an earlier state, truncated events are omitted, and erased events stay erased.
+
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.
                 They are all folded, without a snapshot. Beyond the end: the present state.
@@ -61,6 +66,11 @@ class Aggregates(Generic[S]):
 
         If another writer was faster, ``decide`` is called again with the newer state. If it raises
         an exception, or the fold does for a new event, nothing is appended.
+
+        An iterator is replayed if it is an argument, or directly in a list, tuple or dict argument.
+        ``decide`` gets a proxy, which ``type()`` and ``is`` tell from the iterator. A captured
+        iterator, a pipe or an emptied list cannot be replayed. A captured generator of ids, or a
+        cursor argument for lookups, continues with a warning.
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
@@ -99,6 +109,11 @@ class AsyncAggregates(Generic[S]):
         """The state after all events of ``stream``. Choose it for queries. To change the stream,
         call ``execute``, which gets the state itself.
 
+        A time includes all events of its millisecond. Only a store object's own last 10,000 appends
+        can be told apart more finely, so keep a ``version`` for an exact point.
+
+        In an earlier state, truncated events are omitted, and erased events stay erased.
+
         Args:
             as_of: only the events up to this version, or those that were appended up to this time.
                 They are all folded, without a snapshot. Beyond the end: the present state.
@@ -122,6 +137,11 @@ class AsyncAggregates(Generic[S]):
 
         If another writer was faster, ``decide`` is called again with the newer state. If it raises
         an exception, or the fold does for a new event, nothing is appended.
+
+        An iterator is replayed if it is an argument, or directly in a list, tuple or dict argument.
+        ``decide`` gets a proxy, which ``type()`` and ``is`` tell from the iterator. A captured
+        iterator, a pipe or an emptied list cannot be replayed. A captured generator of ids, or a
+        cursor argument for lookups, continues with a warning.
 
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
