@@ -2,14 +2,16 @@
 
 import asyncio
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import pytest
 import pytest_asyncio
 
-from quorumlog import AsyncClient, NotFound
+from quorumlog import AsyncClient, NotFound, NotLeader
 from quorumlog.access.quotas.rates import TokenBucket
 from quorumlog.broker.response_memory import Hold
+from quorumlog.http.tails import CallerTails
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.format.transaction_end import Outcome
@@ -161,6 +163,15 @@ async def test_no_reader_keeps_its_offset_in_a_recreated_topic(scene):
     await scene.append()
     await until(lambda: all(each.end or has_begun_again(each) for each in scene.followers))
     assert all(each.offsets == [0] or has_begun_again(each) for each in scene.followers)
+
+
+async def test_http_asks_the_cluster_if_the_metadata_of_its_node_is_behind(scene, monkeypatch):
+    behind = AsyncMock(side_effect=NotLeader("this node knows an older topic"))
+    monkeypatch.setattr(CallerTails, "next", behind)
+    await scene.follow([], ["http"])
+    await until(lambda: behind.await_count)
+    await scene.append()
+    await scene.expect([0, 1])
 
 
 async def test_a_new_leader_is_found_by_the_node_or_left_to_the_client(scene):

@@ -18,7 +18,7 @@ from quorumlog.broker.response_memory import UNCOUNTED_BYTES
 from quorumlog.client.consuming.consumed import LazyRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
-from quorumlog.errors import InvalidArgument, InvalidBatch, NotFound, OffsetOutOfRange
+from quorumlog.errors import InvalidArgument, InvalidBatch, NotFound, NotLeader, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import HOLD_S, MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
@@ -268,7 +268,7 @@ class Reading:
         source = Source(self._topic, partition, self.cursor.topic_id)
         try:
             return await self._call.tails.next(source, offset)
-        except NotFound:
+        except (NotFound, NotLeader):
             return None  # this node's metadata may be behind, so the client asks the cluster
 
     async def _end_after(self, partition: int, offset: int, wait_s: float) -> int:
