@@ -615,6 +615,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> "lazy.Consumer[V] | lazy.GroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
+        Begin with this method. Pass ``group`` for a service, whose processes share the partitions
+        and continue where they stopped. Pass ``start`` and ``follow=False`` for a replay.
+
         Args:
             partitions: read only these partitions.
             start: where to begin: ``earliest``, ``latest``, an offset or a time; or a dict by
@@ -638,7 +641,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
             group: share the partitions with the other consumers of this group, and commit
-                automatically. :meth:`group_consumer` has the further options of groups.
+                automatically. :meth:`group_consumer` has the further options of groups. A group
+                takes no filters, ``partitions``, ``checkpoint`` or ``start`` by partition.
             auto_commit_s: None: only ``commit`` stores positions. A number is the commit interval
                 of a group. By default a group commits every 5 s, and a checkpoint when it is
                 closed after ``stop``.
@@ -704,6 +708,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         codec: Codec[V] | None = None,
     ) -> "lazy.GroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
+
+        Prefer ``consumer(topic, group=...)``, unless you need callbacks, ``ttl_s`` or ``instance``.
 
         Callbacks run between records, in the thread or task that iterates. During ``work``,
         handlers of other partitions may run meanwhile. With asyncio, callbacks can be
@@ -870,6 +876,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         auto_commit_s: float | Literal["default"] | None = "default",
     ) -> "lazy.MultiTopicConsumer[V] | lazy.GroupConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
+
+        Choose it if one loop or handler serves them all. For one topic, use ``consumer``.
 
         A name that ends with ``*`` is a prefix. It selects up to 1,000 topics that the client may
         read, but no tables, dead letters or snapshots. A consumer without an end looks for new ones

@@ -4,12 +4,14 @@ import asyncio
 import inspect
 from contextlib import ExitStack
 from itertools import count
+from unittest.mock import patch
 
 import numpy
 import pytest
 
 import quorumlog
 from quorumlog import Closed, InvalidArgument, TimedOut, TopicPartition
+from quorumlog.client.consuming.record_source import ArrowStream
 from quorumlog.testing import Cluster
 
 KINDS = ("partition", "topic", "topics", "group", "group of topics")
@@ -296,3 +298,93 @@ def test_no_call_takes_partitions_behind_the_back_of_on_assigned(case):
     assert places(consumer) == case.everything
     assert sorted(told) == consumer.assignment
     consumer.close()
+
+
+@only_groups
+def test_a_loop_over_the_partitions_of_a_new_member_is_never_silently_empty(case):
+    consumer = case.open()
+    if isinstance(consumer, InLoop):
+        for ask in (lambda: consumer.partitions, lambda: consumer.position(0)):
+            with pytest.raises(InvalidArgument, match=r"not assigned yet.*end_offsets"):
+                ask()
+        consumer.end_offsets()
+    assert consumer.partitions == case.partitions
+
+
+@only_groups
+def test_seek_to_beginning_waits_for_the_partitions_also_after_an_empty_poll(case):
+    consumer = case.open(start="latest")
+    assert consumer.getmany() == []
+    consumer.seek_to_beginning()
+    assert places(consumer) == case.everything
+
+
+@only_groups
+def test_a_member_with_callbacks_is_told_that_it_cannot_seek_yet(case):
+    consumer = case.client.group_consumer(case.topic, case.topic, on_revoked=list)
+    with pytest.raises(InvalidArgument, match=r"not assigned yet.*on_assigned"):
+        consumer.seek_to_beginning()
+    consumer.close()
+
+
+@only_groups
+def test_a_new_member_cannot_pause_a_partition_that_does_not_exist(case):
+    with pytest.raises(InvalidArgument, match="partition 7"):
+        case.open().pause(7)
+
+
+@pytest.fixture
+def client():
+    """With 20 records of 200 kB, so that an Arrow stream takes them in several steps."""
+    with quorumlog.connect("memory:") as client:
+        client.create_topic("t")
+        with client.producer("t") as producer:
+            producer.send_many([bytes(200_000)] * 20)
+        yield client
+
+
+def streamed_offsets(consumer):
+    return consumer.to_arrow().read_all()["offset"].to_pylist()
+
+
+def test_a_stream_after_an_abort_begins_at_the_committed_offset(client):
+    with client.consumer("t", group="g", follow=False, auto_commit_s=None) as consumer:
+        transaction = consumer.transaction()
+        next(consumer)
+        assert streamed_offsets(consumer) == list(range(1, 20))
+        transaction.abort()
+        assert streamed_offsets(consumer) == list(range(20))
+
+
+def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client):
+    with client.consumer("t", group="g", follow=False) as consumer:
+        stream = ArrowStream(consumer._source, False, None)
+        assert consumer._background.run(stream.take())
+        consumer._background.call(lambda: consumer._member.leave("the test"))
+        with pytest.raises(quorumlog.AssignmentLost):
+            consumer._background.run(stream.take())
+        assert streamed_offsets(consumer) == list(range(20))
+
+
+def test_polars_still_iterates_over_a_member_which_then_commits(client):
+    polars = pytest.importorskip("polars")
+    with client.consumer("t", group="g", follow=False) as consumer:
+        assert polars.DataFrame(consumer)["topic"].to_list() == ["t"] * 20
+    with client.consumer("t", group="g", follow=False) as consumer:
+        assert list(consumer) == []
+
+
+@pytest.mark.parametrize(
+    ("group", "wrapped", "use"),
+    [
+        (None, "next_batch", lambda consumer: next(consumer.batches())),
+        (None, "seek", lambda consumer: consumer.seek_to_beginning()),
+        ("g", "open", lambda consumer: consumer.__enter__()),
+    ],
+)
+def test_the_wrappers_of_released_programs_are_still_called(client, group, wrapped, use):
+    consumer = client.consumer("t", group=group)
+    with patch.object(consumer, wrapped, wraps=getattr(consumer, wrapped)) as wrapper:
+        use(consumer)
+    consumer.close()
+    wrapper.assert_called_once()

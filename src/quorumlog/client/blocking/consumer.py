@@ -287,15 +287,12 @@ class SyncRecordSource(Generic[V]):
         lists = iter(lambda: self._background.run(stream.take()), [])
         return stream.frames.reader(chain.from_iterable(lists), stream.finish)
 
-    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        """Export :meth:`to_arrow` through the Arrow PyCapsule interface."""
-        return self.to_arrow().__arrow_c_stream__(requested_schema)
-
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     @property
     def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it. Without a group,
+        it stays false at the end of a read without ``follow``: iterate over such a consumer."""
         return self._cursor.is_stopped
 
     def __next__(self) -> ConsumedRecord[V]:
@@ -307,7 +304,8 @@ class SyncRecordSource(Generic[V]):
     def batches(self) -> Iterator[ConsumedBatch[V]]:
         """Iterate over the records in the batches in which they were written. Choose this for
         speed if those are large. The position moves when a batch is returned."""
-        return Batches(self._next_batch, self._handling)
+        next_batch = self._next_batch if self.group else self.next_batch  # which a program may wrap
+        return Batches(next_batch, self._handling)
 
     def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         """Return the next batch, or None at the end. An interrupted call loses no records.
@@ -377,6 +375,11 @@ class SyncStandaloneSource(SyncRecordSource[V]):
         self._handling.note_read(threading.get_ident())
         return self._handling.watched(self, self.__next__)
 
+    # Not for members of groups: libraries iterate over those, so that they commit automatically.
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        """Export :meth:`to_arrow` through the Arrow PyCapsule interface."""
+        return self.to_arrow().__arrow_c_stream__(requested_schema)
+
     def close(self) -> None:
         """Stop reading. After :meth:`stop`, first commit as it describes. Can be called again."""
         self._close(self._source._ending(threading.get_ident()))
@@ -426,6 +429,17 @@ class SyncConsumer(SyncStandaloneSource[V]):
         super().__init__(consumer, background)
         self._consumer = consumer
 
+    def seek_to_beginning(self) -> None:
+        """Continue from the first record of each of this consumer's partitions. Choose this to read
+        everything again in spite of committed offsets, which take precedence over ``start``.
+
+        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
+        at its committed offset.
+        """
+        self.open()
+        for partition in self.partitions:
+            self.seek(partition, "earliest")  # which a program may wrap
+
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def open(self) -> None:
@@ -450,12 +464,6 @@ class SyncConsumer(SyncStandaloneSource[V]):
         code that serves consumers of one topic and of several.
         """
         return self._consumer.assignment
-
-    def seek_to_beginning(self) -> None:
-        """Continue from the first record of each of this consumer's partitions. Choose this to read
-        everything again in spite of committed offsets, which take precedence over ``start``.
-        """
-        self._background.run(self._consumer.seek_to_beginning())
 
     def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
         """Return the current end of every partition: the offset that its next record will get.
@@ -533,6 +541,9 @@ class SyncMultiTopicConsumer(SyncStandaloneSource[V]):
     def seek_to_beginning(self) -> None:
         """Continue from the first record of each of this consumer's partitions. Choose this to read
         everything again in spite of committed offsets, which take precedence over ``start``.
+
+        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
+        at its committed offset.
         """
         self._background.run(self._consumer.seek_to_beginning())
 

@@ -98,6 +98,10 @@ class SyncGroupConsumer(SyncRecordSource[V]):
         self._closing = threading.RLock()
         """A second close must not end the membership during the callback of the first."""
 
+    def __enter__(self) -> Self:
+        self.open()  # which a program may wrap
+        return self
+
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         if kind is None:
             self._handling.note_block_end(is_stopped=self._cursor.is_stopped)
@@ -162,9 +166,22 @@ class SyncGroupConsumer(SyncRecordSource[V]):
             self._background.run(renewer.prepare(concurrency))
         self._handling.note_read(threading.current_thread())  # `close` calls back in this thread
 
-    def _position(self, position: Callable[[], int]) -> int:
+    @property
+    def partitions(self) -> Any:
+        """The partitions that are assigned now, in the same form as without a group.
+
+        Before its first read, a member waits here for them. One that has rebalance callbacks raises
+        InvalidArgument instead.
+        """
+        self._await_assignment()
+        return self._consumer.partitions
+
+    def _await_assignment(self) -> None:
         if self._member.awaits_assignment:
             self._background.run(self._consumer._find_partitions())
+
+    def _position(self, position: Callable[[], int]) -> int:
+        self._await_assignment()
         return self._background.call(position)
 
     def _pause(self, pause: Callable[[], None]) -> None:
@@ -265,6 +282,9 @@ class SyncGroupConsumer(SyncRecordSource[V]):
     def seek_to_beginning(self) -> None:
         """Continue from the first record of each of this consumer's partitions. Choose this to read
         everything again in spite of committed offsets, which take precedence over ``start``.
+
+        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
+        at its committed offset.
         """
         self._background.run(self._consumer.seek_to_beginning())
 
@@ -281,13 +301,6 @@ class SyncGroupConsumer(SyncRecordSource[V]):
     def topic_id(self) -> str:
         """The id of the topic. Empty before :meth:`open`, and for a list of topics or a prefix."""
         return self._consumer.topic_id
-
-    @property
-    def partitions(self) -> Any:
-        """The partitions that are assigned now, in the same form as without a group: a sorted
-        tuple, or for a list of topics or a prefix, a dict of such tuples by topic.
-        """
-        return self._consumer.partitions
 
     @property
     def paused(self) -> list[TopicPartition]:

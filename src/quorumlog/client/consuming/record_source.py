@@ -22,7 +22,7 @@ from quorumlog.client.consuming.record_pages import PagePart, RecordCursor
 from quorumlog.client.consuming.stream_progress import Place
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
+from quorumlog.errors import AssignmentLost, InvalidArgument, TimedOut, WrongContext
 from quorumlog.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
@@ -122,6 +122,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Wait until the consumer knows with which partitions it begins."""
         await self.open()
 
+    async def _require_partitions(self) -> None:
+        """As :meth:`_find_partitions`, but raise InvalidArgument if only a read can find them."""
+        await self._find_partitions()
+
     # -- handlers and stopping -----------------------------------------------------------------
 
     async def work(
@@ -201,7 +205,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it. Without a group,
+        it stays false at the end of a read without ``follow``: iterate over such a consumer."""
         return self._cursor.is_stopped
 
     # -- partitions and positions --------------------------------------------------------------
@@ -262,10 +267,17 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     async def seek_to_beginning(self) -> None:
         """Continue from the first record of each of this consumer's partitions. Choose this to read
-        everything again in spite of committed offsets, which take precedence over ``start``."""
-        await self._find_partitions()
+        everything again in spite of committed offsets, which take precedence over ``start``.
+
+        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
+        at its committed offset.
+        """
+        await self._require_partitions()
         for topic, partition in self._places():
-            await self._seek(topic, partition, "earliest")
+            if self.topic:
+                await self.seek(partition, "earliest")
+            else:
+                await self.seek(topic, partition, "earliest")
 
     async def end_offsets(self, *, topic: str | None = None) -> dict[int, int]:
         """Return the current end of every partition: the offset that its next record will get.
@@ -355,7 +367,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
         """Iterate over the records in the batches in which they were written. Choose this for
         speed if those are large. The position moves when a batch is returned."""
-        return AsyncBatches(self._next_batch, self._handling)
+        next_batch = self._next_batch if self.group else self.next_batch  # which a program may wrap
+        return AsyncBatches(next_batch, self._handling)
 
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         """Return the next batch, or None at the end. An interrupted call loses no records.
@@ -515,6 +528,8 @@ class ArrowStream:
                     size_bytes += part.page.size_bytes
                 elif not await source._fill(None):
                     break
+            if self._streams.would_repeat:
+                raise AssignmentLost(source.group or "")
             return parts
 
     def finish(self) -> None:

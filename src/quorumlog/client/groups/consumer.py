@@ -190,7 +190,14 @@ class GroupConsumer(RecordSource[V]):
     @property
     def partitions(self) -> Any:
         """The partitions that are assigned now, in the same form as without a group: a sorted
-        tuple, or for a list of topics or a prefix, a dict of such tuples by topic."""
+        tuple, or for a list of topics or a prefix, a dict of such tuples by topic.
+
+        Raises:
+            InvalidArgument: a new member has none yet, and cannot wait for them here, because it
+                uses asyncio or has rebalance callbacks.
+        """
+        if self._member.is_new:
+            raise self._no_partitions()
         by_topic: dict[str, list[int]] = {topic: [] for topic in list(self._member.layouts)}
         for topic, partition in self._places():
             by_topic.setdefault(topic, []).append(partition)
@@ -283,6 +290,17 @@ class GroupConsumer(RecordSource[V]):
         if not self._has_callbacks:  # which may run only during a read
             await self._member.take_first_assignment()
 
+    async def _require_partitions(self) -> None:
+        await self._find_partitions()
+        if self._member.awaits_assignment:
+            raise self._no_partitions()
+
+    def _no_partitions(self) -> InvalidArgument:
+        remedy = "first read, or await `end_offsets`, which waits for them"
+        if self._has_callbacks:
+            remedy = "it gets them during a read, so do this in `on_assigned`"
+        return InvalidArgument(f"this member's partitions are not assigned yet: {remedy}")
+
     def _reads(self, topic: str) -> bool:
         return self._member.reads(topic)
 
@@ -290,6 +308,8 @@ class GroupConsumer(RecordSource[V]):
         return list(self._member.assignment)
 
     def _reader_at(self, topic: str, partition: int) -> PartitionReader[V]:
+        if self._member.is_new:
+            raise self._no_partitions()
         return self._member.reader_at(TopicPartition(topic, partition))
 
     def _move(self, topic: str, partition: int, offset: int) -> None:

@@ -313,8 +313,10 @@ class Member(Generic[V]):
         """The program closes without having finished the last records that it got."""
         self._has_begun = False
         """The program has asked for records, or has waited for its first assignment."""
+        self._knows_assignment = False
+        """It has got partitions, or has found that other members have all."""
         self._early_pauses: set[TopicPartition] = set()
-        """Paused before that, and not assigned since."""
+        """Paused before the program has begun, and not assigned since."""
         self._ends: GroupEnds | None = None
         """Only without ``follow``."""
         self._outputs = ConsumerOutputs(services.readers.outputs)
@@ -710,21 +712,27 @@ class Member(Generic[V]):
         return sorted(self._owned)
 
     async def take_first_assignment(self) -> None:
-        """Before the first :meth:`step`: wait until each partition has an owner, and take those of
-        this member without telling the program of a rebalance."""
+        """Wait until each partition has an owner, and take those of this member without telling
+        the program of a rebalance. Does nothing if :meth:`step` has taken any."""
         deadline_s = self.now_s() + self.services.tables.timeout_s
         while self.awaits_assignment and not await self._is_all_assigned():
             if self.now_s() >= deadline_s:
                 break  # the rest may be waiting for a static member
             await asyncio.sleep(_STEP_S)
         if self.awaits_assignment:
-            self._has_begun = True
+            self._has_begun = self._knows_assignment = True
             if self._offered:
                 self._take_offered()
 
     @property
     def awaits_assignment(self) -> bool:
-        return self._is_open and not (self._has_begun or self._is_closed or self.cursor.is_stopped)
+        is_running = self._is_open and not (self._is_closed or self.cursor.is_stopped)
+        return is_running and not self._knows_assignment and self.work is None
+
+    @property
+    def is_new(self) -> bool:
+        """Whether it has joined, and the program has done nothing that would get it partitions."""
+        return self.awaits_assignment and not self._has_begun
 
     async def _is_all_assigned(self) -> bool:
         if self._error is not None:
@@ -840,13 +848,13 @@ class Member(Generic[V]):
 
     def _take_offered(self) -> list[TopicPartition]:
         offered, self._offered = self._offered, {}
+        self._knows_assignment = True
         # Those that have waited longest come first, so that short runs get to all partitions.
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
             self._readers.add(owned.reader)
-            if self.wakeup.streams.unfinished is not None:
-                self.wakeup.streams.start_in(owned.place, owned.committed)
+            self.wakeup.streams.note_assigned(owned.place, owned.committed)
             self._read(owned)
         # Otherwise the partition whose first fetch returns first would win, whatever the order.
         if turns[0].served < turns[-1].served:
@@ -904,7 +912,7 @@ class Member(Generic[V]):
         dropped = [self._owned.pop(place) for place in places]
         for owned in dropped:
             self._readers.remove(owned.place)
-            self.wakeup.streams.forget([owned.place])
+            self.wakeup.streams.note_dropped(owned.place, owned.reader.next_offset)
             self._recalled.pop(owned.place, None)
         if self.work is not None:
             self.work.runner.set_paused([each.place for each in dropped], False)
@@ -928,6 +936,9 @@ class Member(Generic[V]):
             self._early_pauses = {each for each in self._early_pauses if not is_chosen(each)}
         elif topic is None and partition is not None and not self._has_begun:
             # As without a group. Released programs may rely on the other forms being ignored.
+            layout = self._layouts.get(self.options.topic)
+            if layout is not None and partition not in range(layout.partitions):
+                raise InvalidArgument(f"topic {self.options.topic!r} has no partition {partition}")
             self._early_pauses.add(TopicPartition(self.options.topic, partition))
         self._readers.set_paused(filter(is_chosen, self._owned), is_paused)
         self._notify()
@@ -1054,6 +1065,8 @@ class Member(Generic[V]):
             for owned in [each for each in self._owned.values() if each.is_uncommitted]:
                 self.move(owned.place, owned.committed)
                 self.generation += 1
+            for place in self._owned:
+                self.wakeup.streams.note_seek(place)
         self.known_generation = self.generation
 
     async def commit(
