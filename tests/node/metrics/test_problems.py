@@ -97,7 +97,7 @@ def check_command(words):
     command = cli
     while hasattr(command, "commands"):
         command = command.commands[words.pop(0)]
-    if words:
+    if words not in ([], ["--help"]):
         command.make_context("", words)
 
 
