@@ -90,7 +90,6 @@ async def _compare_work(
                     measurer.started(run, variants[0].label)
                 )
                 entrants += await measurer.entrants(cluster, variants)
-        # First, because a disk can be slow for minutes after it has taken gigabytes.
         await _compare_column(entrants, SINGLE_P50, rounds)
         for stock in STOCKS:
             # Readers get the same from the page cache, whatever the durability.
