@@ -85,6 +85,22 @@ def test_a_consumer_distinguishes_a_deleted_from_a_recreated_topic() -> None:
 
 
 @simulated
+async def test_a_consumer_that_saw_the_deletion_reports_a_new_topic_that_its_client_uses() -> None:
+    cluster = HookedCluster()
+    cluster.add_topic("t")
+    await fill(cluster, "old", 1)
+    async with client_of(cluster) as client, client.consumer("t") as consumer:
+        await anext(consumer)
+        cluster.delete_topic("t")
+        cluster.break_streams()
+        await asyncio.sleep(3 * LAYOUT_CHECK_S)
+        cluster.add_topic("t")
+        await client.producer("t").send(b"new")
+        with pytest.raises(TopicRecreated):
+            await anext(consumer)
+
+
+@simulated
 async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -> None:
     cluster = HookedCluster()
     cluster.add_topic("t", 2)

@@ -41,6 +41,7 @@ from quorumlog.errors import (
     ProtocolError,
     QuorumlogError,
     Unavailable,
+    UnknownTopic,
 )
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -281,6 +282,8 @@ class PartitionReader(Generic[V]):
             if isinstance(self.error, OffsetOutOfRange):  # so that the program can `seek`
                 self.error.topic, self.error.partition = self.topic, self.partition
             hooks.tracer.receive(self.topic, self.partition, self._options.group).end(self.error)
+            if isinstance(self.error, UnknownTopic):  # another one may have the name by now
+                self._services.routes.check(self.topic, self.topic_id)
             error = self.error
             self._clear_outage()
             raise error
