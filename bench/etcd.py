@@ -19,6 +19,9 @@ from examples.local_cluster import free_address
 from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
 from quorumlog.runtime.varints import read_varint, varint
 
+CHANNEL_OPTIONS: Final = tuple(each for each in CLIENT_OPTIONS if "keepalive" not in each[0])
+"""etcd closes an idle connection that sends pings, and the client would then leave the leader."""
+
 PUT: Final = "/etcdserverpb.KV/Put"
 
 _MEMBERS: Final = 3
@@ -102,7 +105,7 @@ class EtcdClient:
     """One connection, any number of calls at a time."""
 
     def __init__(self, address: str) -> None:
-        self._channel = open_channel(address, CLIENT_OPTIONS)
+        self._channel = open_channel(address, CHANNEL_OPTIONS)
         self._put = self._channel.unary_unary(PUT)
         self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
         self._lock = self._channel.unary_unary("/v3lockpb.Lock/Lock")

@@ -10,7 +10,15 @@ from typing import Final
 
 import grpc
 
-from bench.etcd import PUT, EtcdClient, EtcdCluster, etcd_cluster, etcd_version, put_request
+from bench.etcd import (
+    CHANNEL_OPTIONS,
+    PUT,
+    EtcdClient,
+    EtcdCluster,
+    etcd_cluster,
+    etcd_version,
+    put_request,
+)
 from bench.peers.system import (
     ANSWER_LIMIT_S,
     Client,
@@ -22,7 +30,6 @@ from bench.peers.system import (
     repeat_until_done,
     settings_text,
 )
-from quorumlog.net.channels import open_blocking_channel
 
 _MISSING: Final = "there is no program etcd in PATH: apt-get install etcd-server"
 _SHORT_TIMEOUTS: Final = {"heartbeat-interval": 50, "election-timeout": 300}
@@ -74,7 +81,7 @@ class _Etcd(Cluster):
         self._clients = {address: EtcdClient(address) for address in (leader, *others)}
         self._turns = itertools.cycle(self._clients.values())
         self._client = next(self._turns)
-        self._blocking_channel = open_blocking_channel(leader)
+        self._blocking_channel = grpc.insecure_channel(leader, CHANNEL_OPTIONS)  # noqa: TID251
         self._blocking_put = self._blocking_channel.unary_unary(PUT)
         self._numbers = itertools.count()
 

@@ -90,13 +90,13 @@ async def _compare_work(
                     measurer.started(run, variants[0].label)
                 )
                 entrants += await measurer.entrants(cluster, variants)
-        await _compare_column(entrants, SINGLE_P50, rounds)
         for stock in STOCKS:
             # Readers get the same from the page cache, whatever the durability.
             durable = [each for each in entrants if each.variant.on_disk]
             readers = [each for each in durable if await each.measurer.fill(each, stock)]
             await _compare_column(readers, stock.column, rounds)
-        for column in (PRODUCE_EACH, PRODUCE_LARGE):
+        # Single records are last, because their latency depends most on warm JVMs.
+        for column in (PRODUCE_EACH, PRODUCE_LARGE, SINGLE_P50):
             await _compare_column(entrants, column, rounds)
 
 
