@@ -59,6 +59,20 @@ async def test_the_time_counts_from_the_stop_although_no_client_asks():
 
 
 @simulated
+async def test_a_restarted_node_lists_the_next_one_that_stops():
+    """It has met the members before it knew its cluster, and no client has asked since."""
+    async with Brokers() as brokers:
+        controller = brokers.nodes["a"].controller
+        cluster_id, controller.cluster_id = controller.cluster_id, ""
+        seen = departures.Departures(controller.gossip)
+        controller.cluster_id = cluster_id
+        brokers.states["b"] = MemberState.LEFT
+        assert seen.recent() == {"b"}
+        await asyncio.sleep(LISTED_S + 1)
+        assert seen.recent() == set()
+
+
+@simulated
 async def test_no_address_is_listed_twice():
     async with Brokers() as brokers, session_of(brokers) as wire:
         brokers.states["b"] = MemberState.LEFT

@@ -17,25 +17,25 @@ would delay the admin calls that ask every broker."""
 
 
 class Departures:
-    """Notes when gossip reports that a running node has left or failed."""
+    """Notes when gossip first shows that a node has left or failed.
+
+    It need not have been seen running: a node that starts meets the members before it knows its
+    cluster, and gossip may report no further change until one of them stops.
+    """
 
     def __init__(self, gossip: GossipView) -> None:
         self._gossip = gossip
-        self._running = self._running_nodes()
         self._stopped_s: dict[NodeId, float] = {}
+        self._update()
         gossip.on_change(self._update)
 
     def recent(self) -> set[NodeId]:
-        """The nodes that have stopped within ``LISTED_S``. They may be running again."""
+        """The nodes that have stopped within ``LISTED_S``."""
         self._update()  # gossip shows a change before it reports it
-        return set(self._stopped_s)
+        now_s = asyncio.get_running_loop().time()
+        return {node for node, at_s in self._stopped_s.items() if now_s - at_s < LISTED_S}
 
     def _update(self) -> None:
         now_s = asyncio.get_running_loop().time()
-        running = self._running_nodes()
-        stopped_s = self._stopped_s | dict.fromkeys(self._running - running, now_s)
-        self._stopped_s = {node: at for node, at in stopped_s.items() if now_s - at < LISTED_S}
-        self._running = running
-
-    def _running_nodes(self) -> set[NodeId]:
-        return {node for node, state in self._gossip.states().items() if state in RUNNING}
+        stopped = (node for node, state in self._gossip.states().items() if state not in RUNNING)
+        self._stopped_s = {node: self._stopped_s.get(node, now_s) for node in stopped}
