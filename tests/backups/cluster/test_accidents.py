@@ -132,6 +132,14 @@ async def test_the_objects_of_a_lost_manifest_stay_for_as_long_as_the_backup_wou
     assert await stored_values(site.archive, "orders", backup=first) == [b"one"]
 
 
+@at_a_site
+async def test_a_new_backup_sorts_after_those_whose_manifests_are_lost(site):
+    lost = [(await site.back_up()).manifest.id for _ in range(4)]
+    for backup in lost:
+        del site.bucket.objects[f"backups/{backup}.json.gz"]
+    assert (await site.back_up()).manifest.id > max(lost)
+
+
 @pytest.mark.long
 @at_a_site
 async def test_the_only_copy_of_a_deleted_topic_whose_node_is_down_stays(site):

@@ -144,7 +144,9 @@ async def back_up_cluster(
     previous = known[-1] if known else ""
     complete = await _newest(archive, calls.cluster_id, known, COMPLETE)
     begun = await _newest(archive, calls.cluster_id, unfinished, UNFINISHED)
-    backup = _Backup(calls, archive, options, previous, complete, rng)
+    # A lost manifest may be put back, and must not be taken for a later backup then.
+    backup_id = new_id(calls.time_ms, max([previous, *await archive.lost(known)]), rng)
+    backup = _Backup(calls, archive, options, backup_id, previous, complete)
     base = _base_of(previous, complete, begun)
     if base is not None and not options.is_full:
         await backup.continue_from(base, sizes)
@@ -202,7 +204,9 @@ async def copy_cluster(
     """Take a backup into an empty, temporary ``archive``, from which ``to_directory.py`` restores
     at once. So the cluster does not count it for the age of its backups. Call ``calls.describe``
     first. Raises as :func:`back_up_cluster`."""
-    backup = _Backup(calls, archive, options, previous="", last=None, rng=rng)
+    backup = _Backup(
+        calls, archive, options, new_id(calls.time_ms, "", rng), previous="", last=None
+    )
     advice = "To back up everything else, use `quorumlog cluster backup` with --allow-missing"
     await archive.publish(await backup.copy(advice), known=[])
 
@@ -264,9 +268,9 @@ class _Backup:
         calls: ClusterCalls,
         archive: Archive,
         options: Options,
+        backup_id: str,
         previous: str,
         last: Manifest | None,
-        rng: Random,
     ) -> None:
         """Args:
         previous: the id of the newest complete backup, or empty.
@@ -283,7 +287,7 @@ class _Backup:
         self._key_name = "" if options.keys is None else options.keys.active
         self._previous = previous
         self._last_logs = {} if last is None else last.logs
-        self._id = new_id(calls.time_ms, previous, rng)
+        self._id = backup_id
         self._started_ms = self._point_ms = calls.time_ms
         self._copies: dict[RaftGroupId, LogCopy] = {}
         self._numbers = count()
