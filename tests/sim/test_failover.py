@@ -169,9 +169,9 @@ MUTANTS = [
     Mutant("silence is not probed", LeaderWatch, "_probe_if_due", lambda _: lambda *_: None),
     Mutant(
         "forwarded calls are not watched",
-        leader_relay.LeaderRelay,
-        "at_leader",
-        Edit("self._watch if address else None", "None"),
+        leader_relay._Forwarding,
+        "wait_at",
+        Edit("self.watch if address else None", "None"),
     ),
     Mutant(
         "proposals stay with a silent leader",
@@ -180,6 +180,12 @@ MUTANTS = [
         lambda _: lambda leader, replica, call: call,
     ),
 ]
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_the_function_of_each_mutant_exists(mutant):
+    with mutant.applied():
+        pass
 
 
 @pytest.mark.slow
