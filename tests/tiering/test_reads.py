@@ -451,7 +451,7 @@ async def test_a_replica_that_cannot_serve_the_history_declines_to_lead():
         data = cluster.bucket.objects.pop(name)
         await cluster.propose(assign_replicas={"group": cluster.group("t"), "wanted": [*"abd"]})
         await asyncio.sleep(5)
-        with pytest.raises(Unavailable, match="did not take over"):
+        with pytest.raises(Unavailable, match="while its replica is loading"):
             await cluster.broker.transfer_leadership("t", 0, "d")
         with pytest.raises(Unavailable, match=f"{name} is missing"):
             await cluster.nodes["d"].controller.key_indexes[cluster.group("t")].catch_up()

@@ -1096,14 +1096,14 @@ class Broker:
         order = [*(node for node in info.target if node in voters), *voters]
         others = [node for node in dict.fromkeys(order) if node != self.node_id]
         chosen = target or next(iter(self._suitable_first(replica, others)), None)
-        if chosen is None or chosen not in voters:
+        if chosen is None or chosen not in (*voters, *info.target):
             raise InvalidArgument(
                 f"{self._name_of(chosen)} has no replica of {topic}/{partition}; its replicas are "
                 f"on {names_of(self._metadata, voters)}"
             )
         if chosen == self.node_id:
             return self.node_id
-        if not replica.may_succeed(chosen):
+        if chosen not in voters or not replica.may_succeed(chosen):  # a new one votes when loaded
             # At once, so that the client waits by its retries, and has this reason at its timeout.
             raise Unavailable(
                 f"{self._name_of(chosen)} cannot take over the leadership of {topic}/{partition} "
