@@ -186,6 +186,21 @@ class StubProgram(Program):
 
         await retried(join)
 
+    async def join_without_heartbeats(self, times):
+        """Let the node end the call ``times`` times."""
+        join = {"topic": self.topic, "group": f"silent-{self.topic}", "timeout_ms": 1000}
+        calls = []
+
+        async def stay_silent():
+            if len(calls) < times:
+                calls.append(call := self._groups.JoinGroup())
+                await call.write(pb.JoinGroupRequest(join=join))
+                async for _ in call:
+                    pass
+
+        await retried(stay_silent)
+        assert len(calls) == times
+
     async def _subscribe(self):
         request = pb.ReadEventsRequest(**self._stream, follow=True)
 
@@ -230,6 +245,12 @@ async def test_streams_that_the_default_limits_end_are_resumed(site, kind):
         await asyncio.sleep(IDLE_S)
         for program in programs:
             await program.write(100)
+
+
+async def test_the_retry_rule_holds_when_a_reset_replaces_the_status_of_a_node(site):
+    """HAProxy resets a call that only the node has ended. Its status is then mostly CANCELLED."""
+    async with behind(site, "HAProxy, HTTP/2") as (_, with_stubs):
+        await with_stubs.join_without_heartbeats(4)
 
 
 @pytest.mark.timeout(300)
