@@ -68,7 +68,11 @@ async def test_a_timeout_of_the_database_is_not_taken_for_that_of_the_wait(runne
 
 
 @pytest.mark.parametrize("method", ["start", "run", "catch_up"])
-async def test_stop_waits_for_the_present_transaction(runner_class, store, path, method):
+async def test_stop_waits_only_for_a_thread_or_task_of_the_runner(
+    runner_class, store, path, method
+):
+    """Otherwise released programs stop it in a thread that their handlers need."""
+    waits = method == "start" or (runner_class, method) == (AsyncProjectionRunner, "run")
     entered, released = threading.Event(), threading.Event()
 
     def hold(*_):
@@ -79,10 +83,10 @@ async def test_stop_waits_for_the_present_transaction(runner_class, store, path,
     running = asyncio.create_task(call(getattr(runner, method)))
     await until(lambda: entered.is_set() and (method != "start" or running.done()))
     stopping = asyncio.create_task(call(runner.stop))
-    early, _ = await asyncio.wait([stopping], timeout=0.05)
+    early, _ = await asyncio.wait([stopping], timeout=0.05 if waits else 30)
     released.set()
     await asyncio.gather(stopping, running)
-    assert not early
+    assert bool(early) != waits
     assert orders_in(path) == {"Ada": 1}
 
 

@@ -47,7 +47,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         Raises the errors of :meth:`ProjectionRunner.start`.
         """
         self._begin()
-        self._start_task(follow=True).add_done_callback(self._ended)
+        self._start_task().add_done_callback(self._ended)
         try:
             await shielded(asyncio.wrap_future(self._projection_loop.opened))
         except BaseException:
@@ -60,7 +60,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         Raises the errors of :meth:`ProjectionRunner.run`.
         """
         self._begin()
-        await self._start_task(follow=True)
+        await self._start_task()
 
     async def catch_up(self) -> None:
         """Apply the events that the store has, and end. For jobs and tests.
@@ -68,10 +68,13 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         Raises the errors of :meth:`ProjectionRunner.catch_up`.
         """
         self._begin(is_job=True)
-        await self._start_task(follow=False)
+        await self._run(follow=False)
 
     async def stop(self) -> None:
-        """End the runner after its present transaction, and wait for that. Can be called again."""
+        """End the runner after its present transaction. Can be called again.
+
+        This waits for the end, except during :meth:`catch_up`, which returns then.
+        """
         self._is_stopping = True
         self._projection_loop.wakeup.stop()
         if self._task is not None:
@@ -97,8 +100,8 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
 
     # -- the task of the runner ----------------------------------------------------------------
 
-    def _start_task(self, *, follow: bool) -> asyncio.Task[None]:
-        self._task = asyncio.create_task(self._run(follow=follow), name="quorumlog-projection")
+    def _start_task(self) -> asyncio.Task[None]:
+        self._task = asyncio.create_task(self._run(follow=True), name="quorumlog-projection")
         self._task.add_done_callback(self._close_unopened)
         return self._task
 

@@ -5,8 +5,8 @@ The runner reads the events of the store, and passes them to the *projection loo
 runner subscribes again from the position that the database has.
 """
 
-from contextlib import AbstractContextManager, nullcontext, suppress
-from threading import RLock, Thread, current_thread
+from contextlib import suppress
+from threading import Thread, current_thread
 from types import TracebackType
 
 from quorumlog.errors import Closed, OffsetOutOfRange
@@ -41,9 +41,6 @@ class ProjectionRunner(RunnerBase[EventStore]):
 
     _subscription: Subscription | None = None
     _thread: Thread | None = None
-    _running: AbstractContextManager[object] = nullcontext()
-    """A lock that the runner holds until it ends. It is reentrant, so that ``stop`` does not wait
-    in a handler, or in a signal handler of the runner's own thread."""
 
     def start(self) -> None:
         """Run in a thread. Returns when the database is open.
@@ -82,18 +79,16 @@ class ProjectionRunner(RunnerBase[EventStore]):
         self._run(follow=False)
 
     def stop(self) -> None:
-        """End the runner after its present transaction, and wait for that. Can be called again.
+        """End the runner after its present transaction. Can be called again, also by a handler.
 
-        A handler may call this, too. Then it does not wait.
+        After :meth:`start`, this waits for the runner's thread. It does not wait for :meth:`run`
+        or :meth:`catch_up`, which return when the runner has ended.
         """
         self._projection_loop.wakeup.stop()
         if self._subscription is not None:
             self._subscription.stop()
         if self._thread not in (None, current_thread()):
             self._thread.join()
-        elif not self._affinity.was_forked:
-            with self._running:
-                pass
 
     def wait_for(self, events: Applied, *, timeout_s: float | None = None) -> None:
         """Wait until the read model contains ``events``, or they were set aside.
@@ -125,15 +120,13 @@ class ProjectionRunner(RunnerBase[EventStore]):
 
     def _run(self, *, follow: bool) -> None:
         reason: Exception = stopped()
-        self._running = RLock()
-        with self._running:
-            try:
-                self._project(follow)
-            except Exception as error:
-                reason = error
-                raise
-            finally:
-                self._projection_loop.close(reason)
+        try:
+            self._project(follow)
+        except Exception as error:
+            reason = error
+            raise
+        finally:
+            self._projection_loop.close(reason)
 
     def _subscribe(self, session: Session) -> Subscription:
         self._subscription = self._store.subscribe(session.position or "earliest")
