@@ -68,13 +68,17 @@ class Case:
             for partition in (0, 1):
                 producer.send_many([b"v"] * RECORDS, partition=partition)
 
-    def open(self, **options):
+    def create(self, **options):
         options = {"follow": False, **self._options, **options}
         if self.has_list:
             consumer = self.client.multi_topic_consumer([self.topic], **options)
         else:
             consumer = self.client.consumer(self.topic, **options)
         self._stack.callback(consumer.close)
+        return consumer
+
+    def open(self, **options):
+        consumer = self.create(**options)
         consumer.open()
         return consumer
 
@@ -319,6 +323,16 @@ def test_seek_to_beginning_waits_for_the_partitions_also_after_an_empty_poll(cas
     assert places(consumer) == case.everything
 
 
+def test_seek_to_beginning_continues_after_deleted_records(case, clients):
+    first = case.open()
+    first.commit()
+    first.close()
+    clients[1].delete_before(case.topic, 0, 1)
+    consumer = case.create()
+    consumer.seek_to_beginning()
+    assert places(consumer) == case.everything[1:]
+
+
 @only_groups
 def test_a_member_with_callbacks_is_told_that_it_cannot_seek_yet(case):
     consumer = case.client.group_consumer(case.topic, case.topic, on_revoked=list)
@@ -356,14 +370,16 @@ def test_a_stream_after_an_abort_begins_at_the_committed_offset(client):
         assert streamed_offsets(consumer) == list(range(20))
 
 
-def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client):
+@pytest.mark.parametrize("read", [streamed_offsets, lambda member: [it.offset for it in member]])
+def test_a_stream_does_not_repeat_the_rows_of_a_partition_that_returns(client, read):
     with client.consumer("t", group="g", follow=False) as consumer:
         stream = ArrowStream(consumer._source, False, None)
         assert consumer._background.run(stream.take())
         consumer._background.call(lambda: consumer._member.leave("the test"))
         with pytest.raises(quorumlog.AssignmentLost):
             consumer._background.run(stream.take())
-        assert streamed_offsets(consumer) == list(range(20))
+        assert read(consumer) == list(range(20))
+        assert consumer.commit() == {("t", 0): 20}
 
 
 def test_polars_still_iterates_over_a_member_which_then_commits(client):

@@ -226,6 +226,52 @@ async def test_a_second_member_with_the_same_name_waits_until_the_first_has_died
             await until(lambda: second.count == 2, timeout_s=1.5)
 
 
+async def replayed(member):
+    await member.seek_to_beginning()
+    return sorted([(each.partition, each.offset) async for each in member])
+
+
+@pytest.mark.parametrize(("partitions", "instance"), [(2, None), (1, "a")])
+@on_nodes(1)
+async def test_a_replay_waits_for_the_partitions_of_a_killed_member(
+    cluster, client, partitions, instance
+):
+    async def read(own):
+        await Reader(own, instance=instance, ttl_s=3, auto_commit_s=0.1).start()
+
+    await fill(client, "in", partitions, 1)
+    async with in_process(cluster, read) as process:
+        await asyncio.sleep(2)
+        assert await positions(client) == [1] * partitions
+        process.kill()
+        async with client.group_consumer("in", "g", instance=instance, follow=False) as member:
+            assert await replayed(member) == [(each, 0) for each in range(partitions)]
+
+
+@on_nodes(1)
+async def test_a_replay_waits_for_its_share_of_the_partitions_of_a_running_member(cluster, client):
+    await fill(client, "in", 4, 1)
+    async with Reader(client) as other:
+        await until(lambda: len(other.seen) == 4)
+        async with client.group_consumer("in", "g") as member:
+            await member.seek_to_beginning()
+            assert len(member.assignment) == 2
+            assert [(await anext(member)).offset for _ in range(2)] == [0, 0]
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+@on_nodes(1)
+async def test_a_replay_without_any_partition_is_refused(cluster, client, partitions):
+    """The other member needs the only partition, or keeps both while it handles a record."""
+    await fill(client, "in", partitions, 1)
+    async with client.group_consumer("in", "g") as other:
+        for _ in range(partitions):
+            await anext(other)
+        async with client.group_consumer("in", "g") as member:
+            with pytest.raises(InvalidArgument, match=r"other members have.*on_assigned"):
+                await member.seek_to_beginning()
+
+
 @on_nodes(1)
 async def test_a_member_that_joins_later_with_an_older_lease_does_not_take_a_seat(cluster, client):
     await fill(client, "in", 2)

@@ -433,10 +433,13 @@ class SyncConsumer(SyncStandaloneSource[V]):
         """Continue from the first record of each of this consumer's partitions. Choose this to read
         everything again in spite of committed offsets, which take precedence over ``start``.
 
-        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
-        at its committed offset.
+        A new member of a group first waits for its share of the partitions. Those that it gets
+        later continue at their committed offsets: to replay each one, seek in ``on_assigned``.
+
+        Raises:
+            InvalidArgument: a member has no partition.
         """
-        self.open()
+        self._background.run(self._consumer._require_partitions())
         for partition in self.partitions:
             self.seek(partition, "earliest")  # which a program may wrap
 
@@ -542,8 +545,11 @@ class SyncMultiTopicConsumer(SyncStandaloneSource[V]):
         """Continue from the first record of each of this consumer's partitions. Choose this to read
         everything again in spite of committed offsets, which take precedence over ``start``.
 
-        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
-        at its committed offset.
+        A new member of a group first waits for its share of the partitions. Those that it gets
+        later continue at their committed offsets: to replay each one, seek in ``on_assigned``.
+
+        Raises:
+            InvalidArgument: a member has no partition.
         """
         self._background.run(self._consumer.seek_to_beginning())
 

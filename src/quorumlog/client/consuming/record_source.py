@@ -122,9 +122,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Wait until the consumer knows with which partitions it begins."""
         await self.open()
 
+    @abstractmethod
     async def _require_partitions(self) -> None:
-        """As :meth:`_find_partitions`, but raise InvalidArgument if only a read can find them."""
-        await self._find_partitions()
+        """As :meth:`_find_partitions`, before a seek to the beginning of all of them. Raises
+        InvalidArgument if that would do nothing."""
 
     # -- handlers and stopping -----------------------------------------------------------------
 
@@ -269,8 +270,11 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Continue from the first record of each of this consumer's partitions. Choose this to read
         everything again in spite of committed offsets, which take precedence over ``start``.
 
-        In a group, call ``commit()`` afterwards: a partition that moves to another member continues
-        at its committed offset.
+        A new member of a group first waits for its share of the partitions. Those that it gets
+        later continue at their committed offsets: to replay each one, seek in ``on_assigned``.
+
+        Raises:
+            InvalidArgument: a member has no partition.
         """
         await self._require_partitions()
         for topic, partition in self._places():
@@ -443,19 +447,21 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     def _begin_stream(self) -> object:
         """Return to the positions at which the last Arrow stream began, and begin another one."""
-        streams = self._wakeup.streams
-        readers = {place: self._reader_at(*place) for place in self._places()}
-        for (topic, partition), reader in readers.items():
-            if "program" in reader.account.pausers:
+        for topic, partition in self._places():
+            if "program" in self._reader_at(topic, partition).account.pausers:
                 raise InvalidArgument(
                     f"partition {partition} of {topic!r} is paused, so an Arrow stream "
                     "would not end: call `resume` first"
                 )
-        for place, reader in readers.items():
-            start = streams.start_in(place, reader.next_offset)
-            if start != reader.next_offset:
+        self._return_to_stream_start()
+        return self._wakeup.streams.begin()
+
+    def _return_to_stream_start(self) -> None:
+        for place in self._places():
+            position = self._reader_at(*place).next_offset
+            start = self._wakeup.streams.start_in(place, position)
+            if start != position:
                 self._move(*place, start)
-        return streams.begin()
 
 
 def record_limit(max_records: int | None) -> int:
@@ -529,11 +535,14 @@ class ArrowStream:
                 elif not await source._fill(None):
                     break
             if self._streams.would_repeat:
+                # The error advises to read on, which must return the rows of this stream again.
+                source._return_to_stream_start()
+                self.finish()
                 raise AssignmentLost(source.group or "")
             return parts
 
     def finish(self) -> None:
-        """The program has got all records, so it may commit."""
+        """The positions are not ahead of what the program has got, so it may commit."""
         self._streams.finish(self._token)
 
     @complete_read

@@ -15,7 +15,7 @@ from quorumlog.client.consuming.record_pages import PagePart, RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, in_time
 from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError
 from quorumlog.program_warnings import warn_of_loss
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import V
@@ -121,6 +121,15 @@ class StandaloneSource(RecordSource[V]):
         error = opening.result()
         if error is not None:
             raise error
+
+    async def _require_partitions(self) -> None:
+        while True:
+            try:
+                return await self.open()
+            except OffsetOutOfRange as error:
+                if error.topic is None or error.partition is None:
+                    raise
+                await self._seek(error.topic, error.partition, "earliest")
 
     def _fail(self, error: QuorumlogError) -> None:
         self._error = error

@@ -294,6 +294,11 @@ class GroupConsumer(RecordSource[V]):
         await self._find_partitions()
         if self._member.awaits_assignment:
             raise self._no_partitions()
+        if not (self._member.assignment or self._cursor.is_stopped):
+            raise InvalidArgument(
+                f"this member of group {self.group!r} has no partition, because other members have "
+                "them or may return: seek in `on_assigned`, or reset the group"
+            )
 
     def _no_partitions(self) -> InvalidArgument:
         remedy = "first read, or await `end_offsets`, which waits for them"

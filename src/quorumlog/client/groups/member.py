@@ -33,6 +33,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -107,6 +108,7 @@ _RENEWAL_S: Final = 0.01
 _RENEWAL_DUE_SHARE: Final = 0.7
 """A renewal is due when less than this share of the lease's time is left."""
 _END_CHECK_S: Final = 0.2
+_SHARE_CHECK_S: Final = 0.5
 _IDLE_S: Final = 3600.0
 _RANGES_PER_COMMIT: Final = 10 * MAX_RANGES
 """These fit into one command of a table."""
@@ -712,13 +714,15 @@ class Member(Generic[V]):
         return sorted(self._owned)
 
     async def take_first_assignment(self) -> None:
-        """Wait until each partition has an owner, and take those of this member without telling
+        """Wait until this member has its share of the partitions, and take them without telling
         the program of a rebalance. Does nothing if :meth:`step` has taken any."""
         deadline_s = self.now_s() + self.services.tables.timeout_s
-        while self.awaits_assignment and not await self._is_all_assigned():
+        delay_s = _STEP_S
+        while self.awaits_assignment and not await self._has_its_share():
             if self.now_s() >= deadline_s:
-                break  # the rest may be waiting for a static member
-            await asyncio.sleep(_STEP_S)
+                break  # the rest may be waiting for a static member, or for a slow one
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, _SHARE_CHECK_S)
         if self.awaits_assignment:
             self._has_begun = self._knows_assignment = True
             if self._offered:
@@ -734,12 +738,24 @@ class Member(Generic[V]):
         """Whether it has joined, and the program has done nothing that would get it partitions."""
         return self.awaits_assignment and not self._has_begun
 
-    async def _is_all_assigned(self) -> bool:
+    async def _has_its_share(self) -> bool:
+        """Whether each partition is offered to this member, or stays with another one."""
         if self._error is not None:
             raise self._error
-        owners = (await StoredGroup.read(self.table)).owners
+        stored = await StoredGroup.read(self.table)
+        loads = Counter(stored.owners.values())
+        instance = self.options.instance
+        # The leader evens out a difference of two (groups/balance.py), and a static member inherits
+        # from the previous one. If these have crashed, that takes until their leases end.
+        keepers = {
+            other.id
+            for other in stored.members
+            if other.id != self.id
+            and loads[other.id] < len(self._offered) + 2
+            and (instance is None or other.instance != instance)
+        }
         return self._lease is not None and all(
-            (topic, source.partition) in self._offered or owners.get(source) not in (None, self.id)
+            (topic, source.partition) in self._offered or stored.owners.get(source) in keepers
             for topic, layout in self._layouts.items()
             for source in joining.sources_of(topic, layout)
         )
