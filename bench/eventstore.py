@@ -1,5 +1,6 @@
 """A large event store, in a directory and on three nodes."""
 
+import os
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,8 @@ from typing import Final
 import quorumlog
 from bench.figures import Scale, percentile, three_digits
 from bench.markdown import markdown_table
-from bench.report import Report, heading
+from bench.peers.processes import wait_until_idle
+from bench.report import Report, heading, say
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
@@ -29,12 +31,13 @@ _DATA: Final = {"customer": 123456, "amount": "99.90", "note": "x" * 100}
 def measure_eventstore(directory: Path, scale: Scale) -> Report:
     events = scale.count(_EVENTS, _PER_APPEND * _PER_STREAM)
     with quorumlog.connect(directory / "events", exclusive=True) as client:
-        embedded = dict(_rows(client.event_store("events"), events, scale))
+        embedded = dict(_rows(client.event_store("events"), [os.getpid()], events, scale))
     with (
         killed_at_the_end(LocalCluster(directory / "cluster")) as cluster,
         quorumlog.Client(*cluster.servers, request_timeout_s=60) as client,
     ):
-        replicated = dict(_rows(client.event_store("events"), events, scale))
+        pids = [node.pid for node in cluster.nodes]
+        replicated = dict(_rows(client.event_store("events"), pids, events, scale))
     table = markdown_table(
         [f"with {events:,} events", "an exclusive directory", "three nodes"],
         [[what, embedded[what], replicated[what]] for what in embedded],
@@ -42,10 +45,15 @@ def measure_eventstore(directory: Path, scale: Scale) -> Report:
     return Report(f"{heading(scale)}\n\n{table}")
 
 
-def _rows(store: EventStore, events: int, scale: Scale) -> Iterator[tuple[str, str]]:
+def _rows(
+    store: EventStore, pids: list[int], events: int, scale: Scale
+) -> Iterator[tuple[str, str]]:
     streams, rng, numbers = events // _PER_STREAM, Random(1), count()
     seconds, runs = _RUN_S * scale.factor, range(scale.repeats)
     _fill(store, streams)
+    say("waiting for the merges of the key index")
+    wait_until_idle(pids)
+    say("measuring")
 
     def load() -> None:
         loaded = store.load(f"order-{rng.randrange(streams)}")

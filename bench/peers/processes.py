@@ -48,6 +48,14 @@ def cpu_s(pids: Iterable[int]) -> float:
     return total_s
 
 
+def wait_until_idle(pids: Sequence[int]) -> None:
+    """Wait until each process uses less than a tenth of a core, on average."""
+    before_s = 0.0
+    while (used_s := cpu_s(pids)) - before_s > 0.1 * len(pids):
+        before_s = used_s
+        time.sleep(1)  # the CPU time of one second is the share of a core
+
+
 def disk_read_bytes(pids: Iterable[int]) -> int:
     """What they have read since they started, without what the page cache had."""
     counts = (re.search(rb"read_bytes: (\d+)", _read(pid, "io")) for pid in pids)

@@ -22,7 +22,7 @@ import uvloop
 import quorumlog
 from bench.figures import FULL, Scale, in_turns, median_ratio, microseconds, three_digits
 from bench.markdown import markdown_table
-from bench.peers.processes import cpu_s, peak_memory_bytes, written_bytes
+from bench.peers.processes import cpu_s, peak_memory_bytes, wait_until_idle, written_bytes
 from bench.report import Report, heading, say
 from bench.servers import killed_at_the_end
 from bench.stores.commands import PER_STREAM, TYPE, check_loaded, load_and_append, run_commands
@@ -36,7 +36,6 @@ _RARE_PREFIX_EVERY: Final = 1_000
 _CALLERS: Final = 32
 _COMMANDS: Final = 10_000
 """Of all rounds together."""
-_IDLE_SHARE: Final = 0.1
 _TIMEOUT_S: Final = 3600.0
 _DATA: Final = {"amount": 1, "note": "parcel left the depot at the usual time" * 3}
 _GOALS: Final = (
@@ -132,10 +131,7 @@ class _Store:
     def _settle(self) -> None:
         """Wait for the merges after the import, and bring all files into the page cache. A virtual
         machine may drop idle pages although it has free memory."""
-        before_s = 0.0
-        while (used_s := cpu_s([self._node.pid])) - before_s > _IDLE_SHARE:
-            before_s = used_s
-            time.sleep(1)  # the CPU time of one second is the share of a core
+        wait_until_idle([self._node.pid])
         for path in filter(Path.is_file, self._node.data.rglob("*")):
             with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
                 while file.read(1 << 20):
