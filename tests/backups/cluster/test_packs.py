@@ -36,7 +36,7 @@ async def test_a_backup_of_little_data_makes_the_same_requests_for_any_partition
         requests = count_requests(site)
         await site.back_up()
     # A pack and a manifest, new and previous, and the mark of its completion.
-    assert requests == {"put": 3, "get": 2, "list": 7}
+    assert requests == {"put": 3, "get": 2, "list": 8}
 
     requests, search = count_requests(site), await DamageSearch.begin(site.archive)
     for backup in await site.archive.ids():
