@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import closing
+from dataclasses import replace
 from typing import Any
 
 import grpc
@@ -210,6 +211,28 @@ async def test_a_stream_stays_on_grpc_beyond_the_limit_of_connections(echo: Echo
     streams = [await echo.switched() for _ in range(2)]
     assert "accepts no further connection" in await stays_on_grpc(echo)
     await ask(streams[0])
+
+
+async def test_the_port_is_not_blamed_if_the_call_ends_after_the_handshake_has_failed(
+    echo: Echo, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that ends a call refuses its ticket, and the refusal can arrive first."""
+    refused, connect = asyncio.Event(), switching.connect
+
+    async def connect_too_late(host: str, port: int, offer: Any, certificates: Any) -> Any:
+        try:
+            return await connect(host, port, replace(offer, ticket=b"withdrawn"), certificates)
+        finally:
+            refused.set()
+
+    monkeypatch.setattr(switching, "connect", connect_too_late)
+    monkeypatch.setattr(switching, "_FIRST_PAUSE_S", 60.0)
+    with capture_logs() as logs:
+        stream = await echo.stream()
+        await refused.wait()
+        with pytest.raises(NotLeader):
+            await ask(stream, "refuse")
+    assert "stream_port_unreachable" not in [each["event"] for each in logs]
 
 
 async def test_a_stream_stays_on_grpc_if_the_port_is_unreachable(

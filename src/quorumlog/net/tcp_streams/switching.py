@@ -143,7 +143,8 @@ class SwitchingStream:
         Args:
             offered: the node's encoded offer, or "".
             route: returns the ``HOST:PORT`` at which a port of the node is reached.
-            on_failure: called with that address after the first attempt has failed.
+            on_failure: called with that address if the first attempt has failed, and the stream
+                is still open at the second.
             certificates: those of the call. None: it uses clear text, and so does the connection.
         """
         offer = Offer.decode(offered)
@@ -175,14 +176,13 @@ class SwitchingStream:
     ) -> None:
         pause_s = _FIRST_PAUSE_S
         while True:
-            address = route(offer.port)
+            address, failure = route(offer.port), None
             try:
                 host, port = parse_address("the stream port", address)
                 connection = await connect(host, port, offer, certificates)
             # RuntimeError: asyncio resolves no names once the main thread has ended.
             except (OSError, ProtocolError, RuntimeError) as error:
-                if pause_s == _FIRST_PAUSE_S:
-                    on_failure(address, error)
+                failure = error
             else:
                 # If a program does not close its client, the end of the event loop cancels this.
                 with closing(connection):
@@ -192,6 +192,9 @@ class SwitchingStream:
                 if self.uses_tcp:
                     return
             await asyncio.sleep(pause_s)
+            # Not before the pause: a node also refuses the connection of a call that it has ended.
+            if failure is not None and pause_s == _FIRST_PAUSE_S:
+                on_failure(address, failure)
             pause_s = min(4 * pause_s, _LONGEST_PAUSE_S)
 
     def _begin_receiving(self) -> TcpConnection:
