@@ -167,9 +167,11 @@ class Readiness:
 
     def _is_catching_up(self) -> bool:
         """Whether batches reach the derived states faster than they were written."""
-        replica, core = self._replica, self._replica.core
-        lacks_batches = not core.leadership and core.leader_commit_index > replica.log.last_index
-        return lacks_batches or (replica.applier.reads_disk and not replica.serving)
+        applier, core = self._replica.applier, self._replica.core
+        if core.leadership is not None:
+            # The batches of its own term are new, even if they have left the cache.
+            return applier.reads_disk and applier.applied_index + 1 < core.leadership.first_index
+        return applier.reads_disk or core.leader_commit_index > self._replica.log.last_index
 
     def _knows_commit_index(self) -> bool:
         core = self._replica.core

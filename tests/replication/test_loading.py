@@ -66,6 +66,21 @@ async def test_a_leader_hands_over_for_a_discarded_state_but_not_for_load():
 
 
 @simulated
+async def test_a_new_leader_stays_ready_if_it_reads_the_first_batch_of_its_term_from_disk():
+    cluster = Cluster(3)
+    cluster.log_config = replace(cluster.log_config, tail_cache_bytes=0)
+    await cluster.open()
+    leader = await cluster.leader()
+    follower = next(it for it in cluster.nodes if it != cluster.node_of(leader))
+    BusyTable(cluster, follower, lag_s=1)
+    assert await reports_of(leader, follower) == {False}
+    await leader.transfer_when_ready(follower)
+    await asyncio.sleep(ROUND_S)
+    assert await cluster.leader() is cluster.replicas[follower]
+    await cluster.close()
+
+
+@simulated
 async def test_a_transfer_waits_until_a_state_machine_has_applied_its_log():
     cluster, leader, follower = await three_nodes()
     await asyncio.gather(*(leader.propose(draft(bytes(2000))) for _ in range(400)))
