@@ -232,6 +232,7 @@ class ScannedStore:
             wait_for("scavenging", is_gone, WAIT_S)
             owner.alter_topic(TOPIC, config={"max_compaction_lag_ms": DAY_MS})
         else:
+            owner.housekeep()  # this may only complete a pass that a kill has interrupted
             owner.housekeep()
             assert is_gone()
 
