@@ -49,6 +49,9 @@ class _Seen:
     """The progress of the state machine (``_progress_of``) when its state was last compared."""
     batches: list[Batch] = field(default_factory=list)
     durable_index: int = 0
+    durable_while_deleted: int = 0
+    """Of a replica that was opened after the deletion of its topic, and is not followed yet. When
+    the topic is back, another replica may be checked first."""
     commit_index: int = 0
     largest_batch_bytes: int = 0
     forgotten: list[Batch] = field(default_factory=list)
@@ -153,6 +156,7 @@ class Checker(ConvergenceChecks):
         seen = self._seen_of(node, group)
         if seen.replica is not replica and self._metadata.is_deleted(group):
             # The node has not yet learned that the topic is deleted.
+            seen.durable_while_deleted = log.durable_index
             if core.role is Role.LEADER and core.commit_index >= log.start_index:
                 with suppress(Closed, LogFenced):
                     self.history(group).committed_after_deletion(
@@ -256,6 +260,7 @@ class Checker(ConvergenceChecks):
         if saved.damage:
             raise Violation(f"{node} group {group} has a damaged snapshot: {saved.damage[0]}")
         seen.replica = replica
+        seen.durable_while_deleted = 0
         seen.compared_at = ()
         seen.batches = []
         seen.commit_index = 0
@@ -367,6 +372,7 @@ class Checker(ConvergenceChecks):
                 # It does not vote before it has the batch again. So no candidate without the batch
                 # gets its vote.
                 or _holds(seen.forgotten, index, head)
+                or seen.durable_while_deleted >= index
             )
         }
         members = core.members
