@@ -50,8 +50,9 @@ class _Seen:
     batches: list[Batch] = field(default_factory=list)
     durable_index: int = 0
     durable_while_deleted: int = 0
-    """Of a replica that was opened after the deletion of its topic, and is not followed yet. When
-    the topic is back, another replica may be checked first."""
+    last_term_while_deleted: int = 0
+    """Both of a replica that was opened after the deletion of its topic, and is not followed yet.
+    When the topic is back, another replica may be checked first."""
     commit_index: int = 0
     largest_batch_bytes: int = 0
     forgotten: list[Batch] = field(default_factory=list)
@@ -157,6 +158,7 @@ class Checker(ConvergenceChecks):
         if seen.replica is not replica and self._metadata.is_deleted(group):
             # The node has not yet learned that the topic is deleted.
             seen.durable_while_deleted = log.durable_index
+            seen.last_term_while_deleted = log.last_term
             if core.role is Role.LEADER and core.commit_index >= log.start_index:
                 with suppress(Closed, LogFenced):
                     self.history(group).committed_after_deletion(
@@ -372,7 +374,11 @@ class Checker(ConvergenceChecks):
                 # It does not vote before it has the batch again. So no candidate without the batch
                 # gets its vote.
                 or _holds(seen.forgotten, index, head)
-                or seen.durable_while_deleted >= index
+                # A log that ends in an earlier term has another batch at this index.
+                or (
+                    seen.last_term_while_deleted >= batch.header.term
+                    and seen.durable_while_deleted >= index
+                )
             )
         }
         members = core.members
