@@ -320,6 +320,11 @@ class GroupFiles:
         return self._disk.exists(directory) and is_removed(self._disk, directory)
 
     def delete(self, group: RaftGroupId) -> None:
+        """Delete all data of the group and its entry in the group list, durably."""
+        self.delete_files(group)
+        self.listed.forget(group)
+
+    def delete_files(self, group: RaftGroupId) -> None:
         """Delete all data of the group, durably."""
         if self._disk.exists(self._directory):
             path = self.path_of(group)
@@ -330,7 +335,6 @@ class GroupFiles:
                     self._disk.remove_directory(each)
                     self._disk.sync_directory(self._directory)
         self.journal.forget(group)
-        self.listed.forget(group)
 
     def look_for_directory(self) -> None:
         """Set ``is_gone`` if the directory of all groups is deleted or replaced. Raises OSError."""

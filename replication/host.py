@@ -783,9 +783,17 @@ class GroupHost:
 
     async def delete_group(self, group: RaftGroupId) -> None:
         """Close the group and delete its data. Only for a group whose deletion was committed."""
+        await self._delete(group, self._files.delete)
+
+    async def delete_files(self, group: RaftGroupId) -> None:
+        """Like :meth:`delete_group`, but the group stays in the group list. If it is opened again,
+        it counts as lost, not as new."""
+        await self._delete(group, self._files.delete_files)
+
+    async def _delete(self, group: RaftGroupId, delete: Callable[[RaftGroupId], None]) -> None:
         async with self._lock_of(group):
             await self._close_group(group)
-            await self.executor.run(partial(self._files.delete, group))
+            await self.executor.run(partial(delete, group))
             self._specs.pop(group, None)
             self.commits.forget(group)
 

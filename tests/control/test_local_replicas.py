@@ -81,6 +81,7 @@ class Kept:
         )
         self.is_durable = True
         self.is_confirmed = True
+        self.is_caught_up = True
         self.requeued = asyncio.Event()
         self.reconciler = LocalReplicaReconciler(
             node_id=NODE,
@@ -91,6 +92,7 @@ class Kept:
             is_confirmed=lambda group, index: self.is_confirmed,
             requeue=self.requeued.set,
             capacity=capacity,
+            is_caught_up=lambda: self.is_caught_up,
         )
         self.metadata.on_change(self.reconciler.record)
 
@@ -401,6 +403,41 @@ async def test_a_group_is_opened_only_after_its_creation_is_durable() -> None:
     kept.apply(pb.Command(alter_topic=pb.AlterTopic(name="t", config={"fsync": "interval"})))
     await kept.reconciler.reconcile()
     assert sorted(kept.host.replicas) == [1, 2]
+    await kept.host.close()
+
+
+@simulated
+async def test_only_stored_groups_are_opened_until_the_metadata_has_caught_up() -> None:
+    before = Kept()
+    before.create("t", 1)
+    await before.reconciler.reconcile()
+    await before.host.close()
+    kept = Kept(before.disk)
+    kept.create("t", 2)
+    kept.is_caught_up = False
+    assert await kept.reconciler.reconcile() is not None
+    assert sorted(kept.host.replicas) == [1]
+    assert kept.reconciler.has_tried_all
+    kept.is_caught_up = True
+    assert await kept.reconciler.reconcile() is None
+    assert sorted(kept.host.replicas) == [1, 2]
+    await kept.host.close()
+
+
+@simulated
+async def test_a_deletion_frees_space_at_once_and_stays_listed_until_it_is_durable() -> None:
+    kept = Kept()
+    kept.create("t", 1)
+    await kept.reconciler.reconcile()
+    await asyncio.sleep(5)
+    kept.is_durable = False
+    kept.apply(pb.Command(delete_topic=pb.DeleteTopic(name="t")))
+    assert await kept.reconciler.reconcile() is not None
+    assert not kept.disk.exists("groups/1")
+    assert await kept.host.stored_groups() == [1]
+    kept.is_durable = True
+    assert await kept.reconciler.reconcile() is None
+    assert await kept.host.stored_groups() == []
     await kept.host.close()
 
 

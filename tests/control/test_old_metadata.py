@@ -1,4 +1,5 @@
-"""A node whose copy of the metadata is out of date moves no replicas and deletes no records."""
+"""A node whose copy of the metadata is out of date moves or creates no replicas, and deletes no
+records."""
 
 import asyncio
 import random
@@ -100,6 +101,34 @@ async def test_a_node_keeps_a_replica_that_was_assigned_to_it_again(cluster: Mov
     assert node.host.replicas.get(group) is replica
     cluster.network.heal()
     await cluster.until_whole()
+
+
+@in_a_cluster
+async def test_a_restarted_node_does_not_vote_in_a_group_that_it_has_deleted(
+    cluster: MovingCluster,
+) -> None:
+    await cluster.start(N3, N4, N5)
+    await cluster.hand_metadata_to(cluster.nodes[N1])
+    node, group, outdated = cluster.nodes[N4], cluster.group, replica_on(cluster, N5)
+    await node.stop()  # saves the metadata with the topic
+    node.start()
+    await cluster.until_whole()
+    for other in (N1, N2, N3, N4):
+        cluster.network.cut(other, N5)
+    leader = replica_on(cluster, N3)
+    draft = Draft.of(encode_body([RecordData(b"acknowledged")]), 1, Kind.RECORDS)
+    await cluster.nodes[N3].process.context().run(leader.propose, draft)
+    await cluster.order(pb.Command(delete_topic=pb.DeleteTopic(name=TOPIC)))
+    await asyncio.sleep(2)
+    node.crash(power=False)
+    cluster.network.heal()
+    stop_updates(cluster, N4)
+    stop_updates(cluster, N5)
+    node.start()
+    await asyncio.sleep(3)
+    assert node.metadata.group(group) is not None
+    assert outdated.core.leader_id is None
+    assert group not in node.host.replicas
 
 
 @pytest.mark.long

@@ -275,6 +275,7 @@ class Controller:
             ),
             capacity=capacity,
             is_down=self.gossip.is_down,
+            is_caught_up=lambda: self.caught_up,
         )
         self.partitions = local_replicas.machines
         self.deferred = local_replicas.deferred

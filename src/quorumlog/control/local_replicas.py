@@ -15,7 +15,8 @@ consumer group. One call takes these steps:
 
 A node also keeps a *group list* on disk, by which it notices that the directory of a replica was
 lost. Such a replica must not start again as if it were new, because it would vote without the
-batches that it has acknowledged.
+batches that it has acknowledged. Nor must the replica of a deleted topic, which the metadata of a
+restarted node may still have: see :meth:`LocalReplicaReconciler._must_catch_up_for`.
 """
 
 import asyncio
@@ -63,7 +64,8 @@ _DURABLE_POLL_S: Final = 0.02
 """How often to check whether the log of the metadata is durable, while partitions wait for it."""
 
 _CONFIRMED_POLL_S: Final = 0.5
-"""How often to check whether the metadata is up to date, while replicas wait to be deleted."""
+"""How often to check whether the metadata is up to date, while replicas wait to be created or
+deleted."""
 
 _LIST_RETRY_S: Final = 1.0
 """The delay after a failure to list the stored groups, or to write the list of groups."""
@@ -112,6 +114,7 @@ class LocalReplicaReconciler:
         new_machine: Callable[[RaftGroupId], PartitionMachine] = lambda group: PartitionMachine(),
         capacity: PartitionCapacity | None = None,
         is_down: Callable[[NodeId], bool] = lambda node: False,
+        is_caught_up: Callable[[], bool] = lambda: True,
     ) -> None:
         """
         Args:
@@ -124,6 +127,7 @@ class LocalReplicaReconciler:
             new_machine: makes the state machine of a partition.
             capacity: limits the open partitions; None: no limit.
             is_down: tells whether gossip misses a node.
+            is_caught_up: tells whether ``metadata`` has all that was committed before this start.
         """
         self.machines: dict[RaftGroupId, PartitionMachine] = {}
         self.has_tried_all = False
@@ -142,6 +146,7 @@ class LocalReplicaReconciler:
         self._new_machine = new_machine
         self._capacity = capacity
         self._is_down = is_down
+        self._is_caught_up = is_caught_up
         self._takeovers = Takeovers(node_id, host, metadata, is_confirmed)
         self._stored: frozenset[RaftGroupId] = frozenset()
         """The Raft groups that were on disk when the node started."""
@@ -209,10 +214,13 @@ class LocalReplicaReconciler:
         for group in tuple(self._removed):
             await defer(Work.MAINTENANCE)
             await self._attempt(group, partial(self._remove, group))
+        if any(group not in self._failures for group in self._removed):
+            waits_s.append(_CONFIRMED_POLL_S)
         if not await self._release_unassigned():
             waits_s.append(_CONFIRMED_POLL_S)
         self._waits_for_disk = False
-        await self._open_assigned()
+        if not await self._open_assigned():
+            waits_s.append(_CONFIRMED_POLL_S)
         if self._waits_for_disk:
             waits_s.append(_DURABLE_POLL_S)
         if self._provoke_leaders_of_outdated():
@@ -302,7 +310,7 @@ class LocalReplicaReconciler:
         The changes after the snapshot are reported by :meth:`record`, the earlier ones are not. A
         group below ``next_group`` that the metadata does not contain was deleted, because numbers
         are not used again. Returns false if the directory cannot be listed. Then the partitions are
-        opened nevertheless, and a later call tries again.
+        opened when the metadata has caught up, and a later call tries again.
         """
         try:
             stored = await self._host.stored_groups()
@@ -330,9 +338,14 @@ class LocalReplicaReconciler:
             if group in self._host.replicas:
                 self._leftovers.add(group)
             await self._host.close_group(group)
-        else:
+        elif self._is_durable():
             await self._host.delete_group(group)
             self._leftovers.discard(group)
+        else:
+            # A power failure could still take the deletion from this node, so the group stays in
+            # the group list. The files cannot wait, because the metadata may need their space.
+            await self._host.delete_files(group)
+            return
         self._removed.remove(group)
 
     def _is_needed(self, group: RaftGroupId) -> bool:
@@ -400,15 +413,19 @@ class LocalReplicaReconciler:
 
     # -- replicas that are assigned to this node -----------------------------------------------
 
-    async def _open_assigned(self) -> None:
+    async def _open_assigned(self) -> bool:
         """Open the partitions that are not open with their present settings, in the order of their
-        groups, as the other nodes do."""
+        groups, as the other nodes do. Returns false if some wait for the metadata to catch up."""
+        are_known = True
         config_of = cache(self._log_config)
         for group in self._reserved.keys() - self._host.replicas.keys():
             self._reserve(group, 0)
         due: list[tuple[RaftGroupId, LogConfig]] = []
         for topic, partition in self._metadata.groups_of(self._node_id):
             if partition.group in self.deferred:
+                continue
+            if self._must_catch_up_for(partition.group):
+                are_known = False
                 continue
             group, config = partition.group, config_of(topic.config)
             is_open = group in self._host.replicas and self._opened_with[group] == config
@@ -421,6 +438,15 @@ class LocalReplicaReconciler:
             await self._open_round(deque(due[first : first + ROUND_SIZE]))
             await self._elections.end_round()
         await self._elections.finish()
+        return are_known
+
+    def _must_catch_up_for(self, group: RaftGroupId) -> bool:
+        """Whether ``group`` may be missing on disk because this node deleted it before its start.
+
+        A start begins with the last snapshot of the metadata, which may be older than the deletion.
+        An empty replica could then elect a leader that lacks committed batches.
+        """
+        return group not in self._stored and not self._is_caught_up()
 
     def _provoke_leaders_of_outdated(self) -> bool:
         """Returns whether a replica takes itself for the only voter, although its partition has
