@@ -49,10 +49,6 @@ class _Seen:
     """The progress of the state machine (``_progress_of``) when its state was last compared."""
     batches: list[Batch] = field(default_factory=list)
     durable_index: int = 0
-    durable_while_deleted: int = 0
-    last_term_while_deleted: int = 0
-    """Both of a replica that was opened after the deletion of its topic, and is not followed yet.
-    When the topic is back, another replica may be checked first."""
     commit_index: int = 0
     largest_batch_bytes: int = 0
     forgotten: list[Batch] = field(default_factory=list)
@@ -155,10 +151,8 @@ class Checker(ConvergenceChecks):
         replica = tracked.replica
         core, log = replica.core, replica.log
         seen = self._seen_of(node, group)
-        if seen.replica is not replica and self._metadata.is_deleted(group):
-            # The node has not yet learned that the topic is deleted.
-            seen.durable_while_deleted = log.durable_index
-            seen.last_term_while_deleted = log.last_term
+        if seen.replica is not replica and self._metadata.is_purged(group):
+            # The node does not know of the purge, or has crashed while it deleted the files.
             if core.role is Role.LEADER and core.commit_index >= log.start_index:
                 with suppress(Closed, LogFenced):
                     self.history(group).committed_after_deletion(
@@ -262,7 +256,6 @@ class Checker(ConvergenceChecks):
         if saved.damage:
             raise Violation(f"{node} group {group} has a damaged snapshot: {saved.damage[0]}")
         seen.replica = replica
-        seen.durable_while_deleted = 0
         seen.compared_at = ()
         seen.batches = []
         seen.commit_index = 0
@@ -374,11 +367,6 @@ class Checker(ConvergenceChecks):
                 # It does not vote before it has the batch again. So no candidate without the batch
                 # gets its vote.
                 or _holds(seen.forgotten, index, head)
-                # A log that ends in an earlier term has another batch at this index.
-                or (
-                    seen.last_term_while_deleted >= batch.header.term
-                    and seen.durable_while_deleted >= index
-                )
             )
         }
         members = core.members
@@ -408,9 +396,6 @@ class Checker(ConvergenceChecks):
             group >= FIRST_RESERVED_GROUP
             or payload[0] == _APPEND_REQUEST_TYPE
             or payload[0] >= FIRST_TYPE
-            # A restarted node applies the metadata from the start. It serves no clients before it
-            # has applied the deletion.
-            or self._metadata.is_deleted(group)
         ):
             return
         message = decode(memoryview(payload))

@@ -77,6 +77,10 @@ class MetadataChecker:
         """Whether the deletion of the topic of ``group`` is committed."""
         return group in self._first and group != METADATA_GROUP and not self._has(group)
 
+    def is_purged(self, group: int) -> bool:
+        """Whether the topic of ``group`` is deleted, and cannot be undeleted."""
+        return self.is_deleted(group) and not self._metadata.is_kept(RaftGroupId(group))
+
     def _has(self, group: int) -> bool:
         return self._metadata.group(RaftGroupId(group)) is not None
 
