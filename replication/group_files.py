@@ -328,6 +328,11 @@ class GroupFiles:
         """Delete all data of the group, durably."""
         if self._disk.exists(self._directory):
             path = self.path_of(group)
+            # Term and vote first. With them, what a crash leaves could pass for a shorter log.
+            hard_state = f"{path}/{HARD_STATE_NAME}"
+            if self._disk.exists(hard_state):
+                self._disk.remove(hard_state)
+                self._disk.sync_directory(path)
             # The directory itself last, so that after a restart the deletion is found and
             # completed.
             for each in (*related_directories(self._disk, path), path):

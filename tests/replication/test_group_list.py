@@ -487,6 +487,30 @@ def test_groups_that_are_created_together_enter_the_list_with_one_write() -> Non
     assert files_on(disk).listed.groups() == list(opened)
 
 
+@pytest.mark.parametrize("seed", range(40))
+def test_the_rest_of_an_interrupted_deletion_counts_as_lost(seed, monkeypatch) -> None:
+    disk, rng, config = new_disk(), Random(seed), LogConfig(segment_bytes=1024)
+    files = files_on(disk)
+    opened = files.open(SEVEN, config)
+    opened.hard_state_file.save(HardState(Term(1)))
+    for index in range(1, 4):
+        opened.log.append([draft(bytes(800)).stamp(index, 1, index - 1, 0)])
+        opened.log.flush()
+    opened.close()
+
+    def remove_some_files(disk: SimDisk, path: str) -> None:
+        for name in disk.list_directory(path):
+            if name != "lock" and rng.random() < 0.5:
+                disk.remove(f"{path}/{name}")
+        raise SimulatedCrash
+
+    monkeypatch.setattr(SimDisk, "remove_directory", remove_some_files)
+    with pytest.raises(SimulatedCrash):
+        files.delete(SEVEN)
+    with pytest.raises(Corrupt):
+        files_on(disk).open(SEVEN, config)
+
+
 def test_a_new_log_is_synced_only_while_it_is_created() -> None:
     disk = new_disk()
     files_on(disk).open(SEVEN, LogConfig())

@@ -785,7 +785,7 @@ class Controller:
 
     @property
     def has_opened_partitions(self) -> bool:
-        """Whether this node has tried to open all partitions that it knew at its start. It needs no
+        """Whether this node has tried to open all partitions that it had at its start. It needs no
         other node for that."""
         is_open = METADATA_GROUP in self._host.replicas
         return is_open and (self._local_replicas.has_tried_all or not self.metadata.topics())

@@ -131,7 +131,7 @@ class LocalReplicaReconciler:
         """
         self.machines: dict[RaftGroupId, PartitionMachine] = {}
         self.has_tried_all = False
-        """Whether this object has tried to open all partitions that were known at the start."""
+        """Whether this object has tried to open all partitions that were stored at the start."""
         self.deferred: set[RaftGroupId] = set()
         """Partitions that stay closed for now. Trigger a call after removing some."""
         self.bugs: deque[Exception] = deque(maxlen=8)
@@ -158,6 +158,8 @@ class LocalReplicaReconciler:
         self._elections = FirstElections(0)
         self._removed: list[RaftGroupId] = []
         """The partitions of deleted topics that are still to be closed or removed."""
+        self._only_listed: set[RaftGroupId] = set()
+        """Those of them whose files are deleted."""
         self._leftovers: set[RaftGroupId] = set()
         """Groups that may have data on this node without an open replica."""
         self._failures: dict[RaftGroupId, _Failure] = {}
@@ -340,11 +342,14 @@ class LocalReplicaReconciler:
             await self._host.close_group(group)
         elif self._is_durable():
             await self._host.delete_group(group)
+            self._only_listed.discard(group)
             self._leftovers.discard(group)
         else:
             # A power failure could still take the deletion from this node, so the group stays in
             # the group list. The files cannot wait, because the metadata may need their space.
-            await self._host.delete_files(group)
+            if group not in self._only_listed:
+                await self._host.delete_files(group)
+                self._only_listed.add(group)
             return
         self._removed.remove(group)
 
