@@ -177,6 +177,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self._leader_calls,
             tails,
             self._rng,
+            self._clock.monotonic_s,
             self._outputs,
             self._dead_letter_producer,
         )

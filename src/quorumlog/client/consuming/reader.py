@@ -90,6 +90,7 @@ class ReaderServices:
     leader_calls: LeaderCalls
     tails: TailLinks
     rng: random.Random
+    now_s: Callable[[], float]
     outputs: OutputBarrier
     dead_letter_producer: "Callable[[str], Awaitable[Producer[bytes]]]"
 

@@ -53,6 +53,7 @@ class TopicSource(Source):
         if dead_letter_topic is not None:
             checks.text("dead_letter_topic", dead_letter_topic)
         self.rng = services.rng
+        self.now_s = services.now_s
         self.client = services.for_handlers()
         self._services = services
         self._dead_letter_topic = dead_letter_topic

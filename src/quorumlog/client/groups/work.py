@@ -38,7 +38,6 @@ class GroupSource(TopicSource):
     ) -> None:
         super().__init__(member.cursor, member.services.readers, dead_letter_topic)
         self.group = self.name = member.group
-        self.now_s = member.now_s
         self.commit_interval_s = member.options.auto_commit_s or self.commit_interval_s
         self._member = member
         self._callbacks = callbacks
