@@ -258,6 +258,17 @@ def test_a_waiting_subscription_is_interrupted_or_stopped(store, stream, stops):
             assert labels(itertools.islice(subscription, 1)) == expected
 
 
+def test_the_wait_for_one_stream_of_an_embedded_store_is_interrupted_at_every_point(tmp_path):
+    with quorumlog.open_event_store(tmp_path) as store:
+        for version, point in enumerate(signal_points(KeyboardInterrupt, sample=1000)):
+            with store.subscribe("latest", stream="s") as subscription:
+                next(subscription)
+                with point, suppress(quorumlog.TimedOut):
+                    subscription.next_batch(0.02)
+                store.append("s", NewEvent(**EVENT))
+                assert labels(itertools.islice(subscription, 1)) == [version]
+
+
 @pytest.mark.parametrize("stops", [False, True])
 async def test_a_cancelled_or_stopped_subscription_has_no_gap(async_client, stops):
     async def read(subscription, ledger):

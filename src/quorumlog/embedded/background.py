@@ -31,10 +31,11 @@ _POLL_S: Final = 1.0
 
 
 class Stop:
-    """Tells a thread to end. Implements :class:`quorumlog.log.throttle.StopSignal`.
+    """Tells a thread to end, or to stop waiting. Implements
+    :class:`quorumlog.log.throttle.StopSignal`.
 
     This is not a ``threading.Event``, because an Event can stay locked when Ctrl-C interrupts its
-    ``set``.
+    ``set``, and raise RuntimeError when it interrupts its ``wait``.
     """
 
     def __init__(self) -> None:
@@ -50,12 +51,11 @@ class Stop:
     def is_set(self) -> bool:
         return self._is_set
 
-    def wait(self, timeout: float) -> bool:
+    def wait(self, timeout: float | None) -> bool:
         """Return True as soon as the signal is set, or False after ``timeout`` seconds."""
-        if not self._lock.acquire(timeout=timeout):
-            return False
-        self._lock.release()
-        return True
+        if not self._is_set and self._lock.acquire(timeout=-1 if timeout is None else timeout):
+            self._lock.release()  # for the next thread that waits
+        return self._is_set
 
 
 class Syncer:

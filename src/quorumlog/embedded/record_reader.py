@@ -18,10 +18,10 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import chain
-from threading import Event
 from time import monotonic
 from typing import Final, NamedTuple
 
+from quorumlog.embedded.background import Stop
 from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.paging import MIN_PAGED_RECORDS, paged
 from quorumlog.embedded.reading import take_page
@@ -281,7 +281,7 @@ class RecordReader(BaseReader):
         super().__init__(chunks, start, limit, watches)
         self._wait_beyond = wait_beyond
         self._wake = wake
-        self._woken = Event()
+        self._woken = Stop()
         self._is_stopped = self._is_waiting = False
 
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
@@ -307,7 +307,7 @@ class RecordReader(BaseReader):
 
     def _read(self, wait: bool, timeout_s: float | None) -> Sequence[VersionedRecord]:
         if wait and self._selectors:
-            with self._watches.watch(self._selectors, self._woken.set) as watch:
+            with self._watches.watch(self._selectors, self._wake_selected) as watch:
                 return self._read_selected(watch, timeout_s)
         while not self._is_stopped:
             limit = self._limit()
@@ -329,8 +329,8 @@ class RecordReader(BaseReader):
         those of :meth:`read` with ``wait``."""
         deadline_s = monotonic() + (timeout_s or 0.0)
         while True:
-            # Cleared before the checks, so that a wake-up after them is not lost.
-            self._woken.clear()
+            # Replaced before the checks, so that a wake-up after them is not lost.
+            self._woken = Stop()
             if self._is_stopped:
                 return ()
             limit = self._limit()
@@ -352,6 +352,9 @@ class RecordReader(BaseReader):
             else:
                 self._woken.wait(remaining_s)
 
+    def _wake_selected(self) -> None:
+        self._woken.set()
+
     def _wait(self, timeout_s: float | None) -> bool:
         return self._wait_beyond(self._place.offset, lambda: self._is_stopped, timeout_s)
 
@@ -367,5 +370,5 @@ class RecordReader(BaseReader):
                 self._end_wait()
 
     def _end_wait(self) -> None:
-        self._woken.set()
+        self._wake_selected()
         self._wake()

@@ -1,9 +1,9 @@
 """Waits for new events without polling."""
 
 from collections.abc import Callable, Sequence
-from threading import Event
 from typing import Final, Generic, TypeVar
 
+from quorumlog.embedded.background import Stop
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventstore.ports import RecordReader
@@ -32,7 +32,7 @@ class Follower(Generic[E]):
         self._records: list[VersionedRecord] = []
         """Those that were read and not returned, the next one last."""
         self._next_offset = reader.offset
-        self._stopped = Event()
+        self._stopped = Stop()
 
     def stop(self) -> None:
         self._stopped.set()
