@@ -21,6 +21,11 @@ def is_served(path: Path) -> bool:
     return SystemDisk().is_locked(f"{path}/{LOCK_NAME}")
 
 
+def delete_in_one_step(path: Path) -> None:
+    """``rmtree`` alone fails if the node creates a file meanwhile, such as its commit file."""
+    shutil.rmtree(path.rename(path.with_name("deleted")))
+
+
 @contextmanager
 def released_afterwards(path: Path) -> Iterator[None]:
     """Check that the processes end by themselves after the block. Otherwise they are killed."""

@@ -20,6 +20,7 @@ from quorumlog.client.directory.connector import connector_of
 from quorumlog.client.known_store import KnownStore
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.shared_directory import is_served, signature
+from support.shared_directories import delete_in_one_step
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_3, environment_of
 
@@ -53,16 +54,16 @@ def move(path, spare):
 
 
 def delete(path, spare):
-    shutil.rmtree(path)
+    delete_in_one_step(path)
 
 
 def empty(path, spare):
-    shutil.rmtree(path)
+    delete_in_one_step(path)
     path.mkdir()
 
 
 def swap(path, spare):
-    shutil.rmtree(path)
+    delete_in_one_step(path)
     copy(spare, path)
 
 
@@ -202,7 +203,8 @@ import os, shutil, sys, quorumlog
 
 client = quorumlog.connect("file:data")
 client.table("t").put("k", b"")
-shutil.rmtree("data")
+os.rename("data", "deleted")
+shutil.rmtree("deleted")
 if not os.fork():
     try:
         client.table("t").get("k")

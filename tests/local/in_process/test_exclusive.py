@@ -4,7 +4,6 @@ import asyncio
 import gc
 import importlib.metadata
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -28,7 +27,7 @@ from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor
-from support.shared_directories import released_afterwards
+from support.shared_directories import delete_in_one_step, released_afterwards
 from support.waiting import wait_for
 
 PRELUDE = """
@@ -158,7 +157,7 @@ def test_a_directory_that_is_moved_or_deleted_is_not_created_again(path, is_move
         if is_moved:
             path.rename(moved)
         else:
-            shutil.rmtree(path)
+            delete_in_one_step(path)
         with pytest.raises(QuorumlogError, match=r"moved|deleted"):
             append(client, expected=quorumlog.ABSENT)
         assert not path.exists()
@@ -173,7 +172,7 @@ def test_a_client_writes_nothing_into_another_store_at_its_path(path):
         append(client)
     with connect(path) as client:
         append(client)
-        shutil.rmtree(path)
+        delete_in_one_step(path)
         other.rename(path)
         with pytest.raises(QuorumlogError, match="other"):
             append(client)
