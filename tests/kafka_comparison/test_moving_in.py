@@ -85,10 +85,21 @@ def done(futures):
 
 
 def produce(login, topic, partition, *values):
-    producer = Producer(login | {"enable.idempotence": True})
+    errors = []
+    producer = Producer(
+        login | {"enable.idempotence": True, "on_delivery": lambda error, _: errors.append(error)}
+    )
+
+    def has_partition():
+        topics = producer.list_topics(timeout=WAIT_S).topics
+        return topic in topics and partition in topics[topic].partitions
+
+    # Kafka confirms a new partition before it lists it, and librdkafka then fails its records.
+    wait_for("the partition", has_partition, WAIT_S)
     for value in values:
         producer.produce(topic, value, b"key", partition, headers=HEADERS)
-    assert producer.flush(WAIT_S) == 0
+    producer.flush(WAIT_S)
+    assert errors == [None] * len(values)
 
 
 def produce_in_transactions(login, topic):
