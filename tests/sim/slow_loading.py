@@ -77,6 +77,7 @@ class SlowLoading:
             return load
         loop = asyncio.get_running_loop()
         opened_s, receive = loop.time(), replica.receive
+        first_loaded, first_end = loaded_to(), replica.high_watermark.value
         held_at: int | None = None
 
         def is_held() -> bool:
@@ -86,7 +87,9 @@ class SlowLoading:
             nonlocal held_at
             # A replica that was ready, because it was empty, may lag for a round.
             lag = replica.high_watermark.value - loaded_to()
-            if lag > self._small and not replica.readiness.keeps_up:
+            # Retention can delete all that a state lacked at first, which ends a round.
+            is_done_by_retention = loaded_to() >= max(first_end, first_loaded + 1)
+            if lag > self._small and not replica.readiness.keeps_up and not is_done_by_retention:
                 held_at = loaded_to()
             while is_held():
                 await asyncio.sleep(_POLL_S)
