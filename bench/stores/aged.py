@@ -142,6 +142,7 @@ class _Store:
         shutil.rmtree(self._node.data / "key-indexes")
         began_s = time.perf_counter()
         self._node.start()
+        self._node.wait_serving()
         with quorumlog.Client(self._node.listen, request_timeout_s=_TIMEOUT_S) as client:
             loaded = client.event_store("orders").load(next(self._unused))
             check_loaded(event.data for event in loaded.events)
