@@ -73,6 +73,10 @@ class Checker(ConvergenceChecks):
         self._states = ExpectedStates()
         self._violation: Violation | None = None
 
+    @property
+    def has_corrupted_node(self) -> bool:
+        return any(node.was_corrupted for node in self._nodes.values())
+
     def history(self, group: int) -> GroupHistory:
         found = self.histories.get(group)
         if found is None:
