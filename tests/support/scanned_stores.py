@@ -6,6 +6,7 @@ release 0.6.
 """
 
 import json
+import os
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -91,7 +92,8 @@ class History:
         self._first_positions = defaultdict(int)
         journal.touch()
         complete = journal.read_text().split("\n")[:-1]  # a kill may have cut the last line
-        journal.write_text("".join(f"{line}\n" for line in complete))
+        # Not written again, because a kill from another thread could leave it empty.
+        os.truncate(journal, sum(len(line) + 1 for line in complete))
         for line in complete:
             self._apply(json.loads(line))
 
