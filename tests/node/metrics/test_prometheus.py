@@ -209,6 +209,9 @@ async def test_every_query_has_data_from_a_real_cluster(tmp_path, monkeypatch):
             expected = {"QuorumlogNodeDown", "QuorumlogUnderReplicated", "QuorumlogDeadLetters"}
             return expected <= await active()
 
-        assert "QuorumlogNodeDown" not in await active()
+        async def are_all_up():
+            return "QuorumlogNodeDown" not in await active()
+
+        await until(are_all_up)  # a scrape that takes over a second makes the alert pending
         await nodes[2].close()
         await until(has_noticed)
