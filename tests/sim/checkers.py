@@ -74,8 +74,8 @@ class Checker(ConvergenceChecks):
         self._violation: Violation | None = None
 
     @property
-    def has_corrupted_node(self) -> bool:
-        return any(node.was_corrupted for node in self._nodes.values())
+    def had_bit_flip(self) -> bool:
+        return any(node.had_bit_flip for node in self._nodes.values())
 
     def history(self, group: int) -> GroupHistory:
         found = self.histories.get(group)

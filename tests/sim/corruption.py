@@ -56,6 +56,7 @@ class Machine(Protocol):
 
     disk: SimDisk
     was_corrupted: bool
+    had_bit_flip: bool
     host: GroupHost | None
     removed: bool
 
@@ -118,7 +119,7 @@ class Corruption:
             return
         self._count += 1
         self._victim = victim
-        victim.was_corrupted = True
+        victim.was_corrupted = victim.had_bit_flip = True
         path, end = self._rng.choice(segments)
         position = self._rng.randrange(DATA_START, end)
         self._trace.add(f"bit flip on {victim.node_id}: {path} at byte {position}")

@@ -193,6 +193,7 @@ class SimNode:
         self.incarnation = 0
         self.may_fail = False
         """A disk error was injected, so this process may fence replicas or end."""
+        self.had_bit_flip = False
         self.was_corrupted = False
         """Synced data was damaged, so replicas may resync."""
         self.flush_s: Callable[[], float] | None = None

@@ -88,7 +88,7 @@ class SlowLoading:
             # A replica that was ready, because it was empty, may lag for a round.
             lag = replica.high_watermark.value - loaded_to()
             # Retention can delete all that a state lacked at first, which ends a round.
-            is_done_by_retention = loaded_to() >= max(first_end, first_loaded + 1)
+            is_done_by_retention = loaded_to() > first_loaded and loaded_to() >= first_end
             if lag > self._small and not replica.readiness.keeps_up and not is_done_by_retention:
                 held_at = loaded_to()
             while is_held():

@@ -207,7 +207,7 @@ class Workload:
                     await self._skip_deleted(name, client)
                 except ProtocolError as error:
                     # Only readers verify bodies, so a leader serves a flipped bit until it scrubs.
-                    if "body checksum" not in str(error) or not self._checker.has_corrupted_node:
+                    if "body checksum" not in str(error) or not self._checker.had_bit_flip:
                         raise
                     self._trace.add(f"{name}: {error}")
                     await asyncio.sleep(0.1)
