@@ -1,4 +1,4 @@
-"""The options that tests/conftest.py adds to pytest."""
+"""The options and hooks that tests/conftest.py adds to pytest."""
 
 import os
 import re
@@ -38,6 +38,24 @@ def test_lasting_body():
 @pytest.mark.xfail
 def test_expected_failure():
     assert False
+"""
+
+ABANDONED = """
+import pytest, quorumlog
+
+abandoned = []
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with quorumlog.open(tmp_path_factory.mktemp("shared"), scrub_bytes_s=2**20) as log:
+        yield log
+
+def test_abandon(shared, tmp_path):
+    abandoned.append(quorumlog.open(tmp_path / "a", retention=quorumlog.Retention(records=1)))
+    abandoned.append(quorumlog.open(tmp_path / "b", scrub_bytes_s=2**20))
+
+def test_later(shared):
+    assert [log._stop.is_set() for log in (*abandoned, shared)] == [True, True, False]
 """
 
 
@@ -126,3 +144,8 @@ def test_short_tests_and_long_ones_of_data_safety_do_not_take_turns(tmp_path):
 def test_an_inner_run_keeps_away_from_the_files_of_earlier_runs(tmp_path):
     done = run_pytest(tmp_path, "def test_it(tmp_path): print('files in', tmp_path)")
     assert f"files in {tmp_path.parent}{os.sep}" in done.stdout
+
+
+def test_the_threads_of_an_abandoned_log_are_stopped_after_its_test(tmp_path):
+    assert "1 failed, 1 passed" in run_pytest(tmp_path, ABANDONED).stdout
+    assert "2 passed" in run_pytest(tmp_path, ABANDONED, "-p", "support.abandoned_logs").stdout

@@ -48,7 +48,10 @@ from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock, append, open_log
 
 DIRECTORY = "data"
-COMPACTED = Options(compaction=Compaction(min_dirty_ratio=0.0, tombstone_delay_s=0))
+COMPACTED = Options(
+    compaction=Compaction(min_dirty_ratio=0.0, tombstone_delay_s=0), housekeeping_interval_s=86_400
+)
+"""Only ``housekeep`` compacts: the thread of a writer that counts as dead must not."""
 
 
 def opened(disk: SimDisk, fsync: str = "always", keys: KeyRing | None = None) -> EmbeddedLog:
