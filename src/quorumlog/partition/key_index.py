@@ -18,7 +18,8 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Final, TypeVar
@@ -41,7 +42,7 @@ from quorumlog.log.key_index.store import Conversion, DamagedIndex, Entry, Found
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
-from quorumlog.partition.key_lookups import KeyLookups
+from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.partition.key_pages import IndexPages, KeyPages
 from quorumlog.partition.key_reads import Queried, read_from_log, run_query
 from quorumlog.partition.uploaded import UploadedRecords, count_offsets
@@ -67,6 +68,14 @@ new leader reads them before its first append."""
 _HELD_RECORDS: Final = 4000
 """With more records in the leader's memory, the store follows at once. To drop many of them, or to
 visit them in a garbage collection, would pause the event loop."""
+
+_MAX_HELD_RECORDS: Final = 10_000
+"""While the store lacks more committed records that are in the leader's memory, appends wait. Each
+takes about 800 bytes there."""
+
+_MERGE_STEPS: Final = 8
+"""Steps of maintenance after each step of a busy leader's store. Without them its runs pile up
+until a whole merge has to come first, and appends would wait for that."""
 
 _MAX_PEEKED: Final = 32
 """More records than these are left to the node, which keeps their page for the next read."""
@@ -112,6 +121,8 @@ class PartitionKeyIndex:
         self._stall = ""
         """Why the index has last failed to advance, or empty."""
         self._has_more_steps = False
+        self._stepped = asyncio.Event()
+        """Wakes the appends that wait for the store, all at once, so that none starves."""
         self._is_closing = False
         self._damage: DamagedIndex | None = None
         """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
@@ -158,6 +169,8 @@ class PartitionKeyIndex:
         """
         if self._build_index and conditions is not None and self._must_wait_for_build():
             raise IndexBehind
+        if self._holds_too_many() and not self.lookups.has_outcome:
+            raise LookupNeeded(self._wait_for_store)
         try:
             prepared = self.lookups.prepare(draft, conditions)
         except IndexBehind:
@@ -175,12 +188,30 @@ class PartitionKeyIndex:
             self.advance()
         return prepared
 
+    def _holds_too_many(self) -> bool:
+        """Whether appends have to wait for the store. Not if that could take long."""
+        if self._appends.held_records <= _MAX_HELD_RECORDS or not self.lookups.is_of_this_term:
+            return False
+        index, replica = self._index, self.replica
+        if self._stall or self._is_closing or self._is_building() or not replica.serving:
+            return False
+        uncommitted = replica.log.end_offset - replica.high_watermark.value
+        is_behind = index.covered_index < replica.applied_index
+        return is_behind and index.missing_records - uncommitted > _MAX_HELD_RECORDS
+
+    async def _wait_for_store(self) -> None:
+        while self._holds_too_many():
+            self.advance()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RETRY_S):  # to notice a failure, or another leader
+                    await self._stepped.wait()
+
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
         if self._advancing is None and (
             self._damage is not None or self._index.covered_index < self.replica.applied_index
         ):
-            self._advancing = asyncio.ensure_future(self._advance())
+            self._advancing = _start(self._advance())
 
     async def _advance(self) -> None:
         try:
@@ -206,7 +237,6 @@ class PartitionKeyIndex:
     async def _add_applied(self) -> None:
         """In steps, because the indexes of all partitions share one thread."""
         index, through = self._index, self.replica.applied_index
-        now_s = asyncio.get_running_loop().time
         is_step = True
         step = partial(index.advance, through, self._appends.versions_of, is_step)
         while True:
@@ -216,11 +246,23 @@ class PartitionKeyIndex:
             if index.discards != discards:
                 self._note_build()
                 self.replica.readiness.state_discarded()
+            if index.covered_index > covered_index:
+                self._stepped.set()
+                self._stepped.clear()
             if not covered_index < index.covered_index < through:
                 return
             self._has_more_steps = True
-            while index.is_crowded() and index.needs_maintenance(now_s()):
-                await self._executor.run(partial(index.maintain, now_s()))
+            await self._maintain_between_steps()
+
+    async def _maintain_between_steps(self) -> None:
+        """A build merges only when it has to, because merging many runs at once is less work."""
+        index, now_s = self._index, asyncio.get_running_loop().time
+        is_busy = self.replica.serving and self._appends.held_records > _HELD_RECORDS
+        is_built = index.successor is None and not self._is_building()
+        steps = _MERGE_STEPS if is_busy and is_built else 0
+        while (steps > 0 or index.is_crowded()) and index.needs_maintenance(now_s()):
+            await self._executor.run(partial(index.maintain, now_s()))
+            steps -= 1
 
     @property
     def backlog(self) -> Backlog | None:
@@ -236,11 +278,11 @@ class PartitionKeyIndex:
     def maintain(self) -> None:
         """Flush, merge or convert the store in the background, as far as that is due."""
         if self._maintaining is None and self._needs_maintenance():
-            self._maintaining = asyncio.ensure_future(self._maintain())
+            self._maintaining = _start(self._maintain())
 
     def _needs_maintenance(self) -> bool:
         if self._has_more_steps:
-            return False  # a build merges its runs by itself, and many at once
+            return False  # it is done between these steps
         is_usable = self._damage is None and self._uploaded.is_known
         return is_usable and self._index.needs_maintenance(asyncio.get_running_loop().time())
 
@@ -603,6 +645,12 @@ class PartitionKeyIndex:
         self._damage = error
         self.advance()
         return NotLeader("the key index of this partition is damaged, and is being rebuilt")
+
+
+def _start(work: Coroutine[None, None, None]) -> asyncio.Task[None] | None:
+    """The task of ``work``. None: it has ended already, as an eager task can."""
+    task = asyncio.ensure_future(work)
+    return None if task.done() else task
 
 
 def _closed() -> NotLeader:

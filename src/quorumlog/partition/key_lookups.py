@@ -66,7 +66,17 @@ class KeyLookups:
     @property
     def is_current(self) -> bool:
         """Whether ``appends`` is of this term, and no thread changes it. Any thread may ask."""
-        return self._term == self._replica.core.term and self._following is None
+        return self.is_of_this_term and self._following is None
+
+    @property
+    def is_of_this_term(self) -> bool:
+        """If not, the next call by key empties ``appends``."""
+        return self._term == self._replica.core.term
+
+    @property
+    def has_outcome(self) -> bool:
+        """Whether an append has just been checked in a thread, and is about to be repeated."""
+        return self._looked_up is not None
 
     async def close(self) -> None:
         """Refuse the calls that wait, because their threads may find the index closed."""
@@ -147,11 +157,13 @@ class KeyLookups:
                 return self.follow_at_once()
             except WouldBlock:
                 pass
-            if self._following is None:
-                # In a task, because the cancellation of this call would not stop the thread.
-                self._following = asyncio.ensure_future(self._follow_in_thread())
-                self._following.add_done_callback(retrieve_error)
             following = self._following
+            if following is None:
+                # In a task, because the cancellation of this call would not stop the thread.
+                following = asyncio.ensure_future(self._follow_in_thread())
+                following.add_done_callback(retrieve_error)
+                if not following.done():  # the program's loop may start its tasks eagerly
+                    self._following = following
             await asyncio.wait([following])
             self._check_serves()
             following.result()
