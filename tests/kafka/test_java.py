@@ -261,7 +261,9 @@ def test_streams_restores_its_counts_from_the_changelog(cluster, client, classes
         return {it.key: int(it.value) for it in records_of(client, "counts")}
 
     def is_purged():
-        return not records_of(client, "count-by-word-repartition")
+        # Not by reading, which fails if the deletion overtakes it.
+        offsets = client.offsets("count-by-word-repartition")
+        return all(it.start == it.end for it in offsets.values())
 
     # The store is in memory, so the second run starts without local state.
     for _ in range(2):
