@@ -16,6 +16,7 @@ from bench.markdown import markdown_table
 from bench.peers.processes import wait_until_idle
 from bench.report import Report, heading, say
 from bench.servers import killed_at_the_end
+from bench.stores.commands import LAST_MERGE_S
 from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
 
@@ -52,7 +53,7 @@ def _rows(
     seconds, runs = _RUN_S * scale.factor, range(scale.repeats)
     _fill(store, streams)
     say("waiting for the merges of the key index")
-    wait_until_idle(pids)
+    wait_until_idle(pids, LAST_MERGE_S * scale.factor)
     say("measuring")
 
     def load() -> None:

@@ -48,12 +48,15 @@ def cpu_s(pids: Iterable[int]) -> float:
     return total_s
 
 
-def wait_until_idle(pids: Sequence[int]) -> None:
-    """Wait until each process uses less than a tenth of a core, on average."""
-    before_s = 0.0
-    while (used_s := cpu_s(pids)) - before_s > 0.1 * len(pids):
-        before_s = used_s
+def wait_until_idle(pids: Sequence[int], for_s: float = 1.0) -> None:
+    """Wait until the processes have used less than a tenth of a core each, on average, in every
+    second of ``for_s``."""
+    idle_s, before_s = 0, cpu_s(pids)
+    while idle_s < for_s:
         time.sleep(1)  # the CPU time of one second is the share of a core
+        used_s = cpu_s(pids)
+        idle_s = idle_s + 1 if used_s - before_s <= 0.1 * len(pids) else 0
+        before_s = used_s
 
 
 def disk_read_bytes(pids: Iterable[int]) -> int:

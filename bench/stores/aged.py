@@ -25,7 +25,14 @@ from bench.markdown import markdown_table
 from bench.peers.processes import cpu_s, peak_memory_bytes, wait_until_idle, written_bytes
 from bench.report import Report, heading, say
 from bench.servers import killed_at_the_end
-from bench.stores.commands import PER_STREAM, TYPE, check_loaded, load_and_append, run_commands
+from bench.stores.commands import (
+    LAST_MERGE_S,
+    PER_STREAM,
+    TYPE,
+    check_loaded,
+    load_and_append,
+    run_commands,
+)
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog.eventstore import NewEvent
 
@@ -57,6 +64,7 @@ def _report(
             cluster = LocalCluster(directory / str(number), 1)
             store = _Store(stack.enter_context(killed_at_the_end(cluster)).nodes[0], events)
             uvloop.run(store.fill())
+            wait_until_idle([cluster.nodes[0].pid], LAST_MERGE_S * scale.factor)
             if not only_commands:
                 store.search()
             stores.append(store)
@@ -129,7 +137,7 @@ class _Store:
         return uvloop.run(run())
 
     def _settle(self) -> None:
-        """Wait for the merges after the import, and bring all files into the page cache. A virtual
+        """Wait for work in the background, and bring all files into the page cache. A virtual
         machine may drop idle pages although it has free memory."""
         wait_until_idle([self._node.pid])
         for path in filter(Path.is_file, self._node.data.rglob("*")):

@@ -14,6 +14,9 @@ from quorumlog.eventstore import AsyncEventStore, NewEvent
 
 PER_STREAM: Final = 10
 TYPE: Final = "paid"
+LAST_MERGE_S: Final = 8.0
+"""A store that is idle for this long after an import has no merge ahead. Its key index can pause
+for a second before one, and flushes its last rows up to seven seconds later."""
 
 Command = Callable[[str], Awaitable[None]]
 Batch = list[tuple[str, int]]
