@@ -63,8 +63,7 @@ def _report(
         for number, events in enumerate(sizes):
             cluster = LocalCluster(directory / str(number), 1)
             store = _Store(stack.enter_context(killed_at_the_end(cluster)).nodes[0], events)
-            uvloop.run(store.fill())
-            wait_until_idle([cluster.nodes[0].pid], LAST_MERGE_S * scale.factor)
+            store.fill(scale)
             if not only_commands:
                 store.search()
             stores.append(store)
@@ -94,8 +93,16 @@ class _Store:
         self._commands = min(_COMMANDS, self._streams - 1)
         self._unused = map(_name, Random(1).sample(range(self._streams), self._commands + 1))
 
-    async def fill(self) -> None:
+    def fill(self, scale: Scale) -> None:
         say(f"importing {self._events:,} events")
+        uvloop.run(self._import())
+        wait_until_idle([self._node.pid], LAST_MERGE_S * scale.factor)
+        written = written_bytes(self._node.pid)
+        log = sum(path.stat().st_size for path in self._node.data.glob("groups/*/*.log"))
+        cell = f"{three_digits(written / 1e6)} MB; {written / log:.1f} x the log"
+        self.cells["Written by the import"] = cell
+
+    async def _import(self) -> None:
         starts = iter(range(0, self._events, _PER_BATCH))
         async with quorumlog.AsyncClient(self._node.listen, request_timeout_s=_TIMEOUT_S) as client:
             store = client.event_store("orders")
@@ -107,15 +114,11 @@ class _Store:
             # With two, the client encodes a batch while the node stores the other.
             await asyncio.gather(append(), append())
             await store.load("absent")  # waits for the index
-        written = written_bytes(self._node.pid)
-        log = sum(path.stat().st_size for path in self._node.data.glob("groups/*/*.log"))
-        cell = f"{three_digits(written / 1e6)} MB; {written / log:.1f} x the log"
-        self.cells["Written by the import"] = cell
 
     def search(self) -> None:
         refunds = len(range(0, self._events, _RARE_TYPE_EVERY))
         invoices = len(range(0, self._streams, _RARE_PREFIX_EVERY)) * PER_STREAM
-        self._settle()
+        self._cache_files()
         replay_s = self._read_s(self._events)
         self.cells["Replay"] = f"{replay_s:.2f} s"
         for what, read_s in {
@@ -133,13 +136,12 @@ class _Store:
                 command = partial(load_and_append, client.event_store("orders"))
                 return (await run_commands(command, streams, _CALLERS, [self._node.pid])).servers_s
 
-        self._settle()
+        wait_until_idle([self._node.pid])
+        self._cache_files()
         return uvloop.run(run())
 
-    def _settle(self) -> None:
-        """Wait for work in the background, and bring all files into the page cache. A virtual
-        machine may drop idle pages although it has free memory."""
-        wait_until_idle([self._node.pid])
+    def _cache_files(self) -> None:
+        """A virtual machine may drop idle pages of the page cache although it has free memory."""
         for path in filter(Path.is_file, self._node.data.rglob("*")):
             with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
                 while file.read(1 << 20):

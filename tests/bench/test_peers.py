@@ -10,17 +10,18 @@ import sys
 import time
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
 
 from bench import readme
 from bench.figures import Scale
-from bench.peers import SYSTEMS, jetstream, measure, plot, report_of, steps, table
+from bench.peers import SYSTEMS, jetstream, measure, plot, processes, report_of, steps, table
 from bench.peers import __main__ as command
 from bench.peers.kafka import first_error, java_version
 from bench.peers.measure import compare
-from bench.peers.processes import servers_memory_bytes
+from bench.peers.processes import servers_memory_bytes, wait_until_idle
 from bench.peers.results import Comparison
 from bench.peers.system import Client, Cluster, Done, Missing, System, Variant, is_steady
 from bench.report import publish
@@ -293,6 +294,16 @@ def test_memory_is_that_of_the_children_that_name_the_directory(tmp_path):
         child.communicate(b"\n")
     assert 50 <= found[0] < 100
     assert found[1] == 0
+
+
+def test_a_pause_before_a_merge_does_not_end_the_wait_for_an_idle_node(monkeypatch):
+    """One idle second once let the CPU time of a merge count as that of a replay."""
+    cores_in_each_second = [0.8, 0.04, 1.0, 1.0, 0.01, 0.01, 0.01, 0.01]
+    slept = []
+    monkeypatch.setattr(processes, "time", SimpleNamespace(sleep=slept.append))
+    monkeypatch.setattr(processes, "cpu_s", lambda _: sum(cores_in_each_second[: sum(slept)]))
+    wait_until_idle([1], for_s=3)
+    assert sum(slept) == 7
 
 
 @pytest.fixture

@@ -262,8 +262,9 @@ def test_streams_restores_its_counts_from_the_changelog(cluster, client, classes
 
     def is_purged():
         # Not by reading, which fails if the deletion overtakes it.
-        offsets = client.offsets("count-by-word-repartition")
-        return all(it.start == it.end for it in offsets.values())
+        offsets = client.offsets("count-by-word-repartition").values()
+        is_empty = all(it.start == it.end for it in offsets)
+        return is_empty and sum(it.start for it in offsets) >= sent.total()
 
     # The store is in memory, so the second run starts without local state.
     for _ in range(2):
