@@ -65,6 +65,7 @@ class RaftCore:
         "_election_at",
         "_election_timeout_s",
         "_end",
+        "_former_end",
         "_has_deferred_election",
         "_is_saving_vote",
         "_log",
@@ -79,6 +80,7 @@ class RaftCore:
         "_undecided_elections",
         "_unquiesced_at",
         "_votes",
+        "abstains",
         "commit_index",
         "disk_delay_s",
         "durable_index",
@@ -110,6 +112,7 @@ class RaftCore:
         commit_index: int = 0,
         config_entries: Sequence[tuple[Index, Members]] = (),
         recovering: bool = False,
+        former_end: tuple[Term, Index] | None = None,
     ) -> None:
         """``log`` and ``hard_state`` are durable in their present state.
 
@@ -119,6 +122,9 @@ class RaftCore:
             config_entries: the CONFIG batches in the log.
             recovering: this member has lost batches that it had acknowledged, but not its term and
                 vote.
+            former_end: for a recovering member, the term and index of the last batch of the log
+                that it lost, or an upper bound in the order of §5.4.1. It must cover every log that
+                the member has lost since it was last complete. None if one of the ends is unknown.
         """
         self.role = Role.FOLLOWER
         self.quiesced = False
@@ -146,7 +152,10 @@ class RaftCore:
         """The last term that this member has won since it was opened."""
         self.commit_index = Index(max(commit_index, log.start_index - 1))
         self.recovering = recovering
-        """It grants only weak votes and starts no elections until :meth:`recovered`."""
+        """Until :meth:`recovered`, it starts no elections, and its votes may be weak."""
+        self._former_end = former_end
+        self.abstains = False
+        """It starts no elections, from :meth:`abstain` until :meth:`resume_candidacy`."""
         self._node_id = node_id
         self._config = config
         self._log = log
@@ -207,17 +216,19 @@ class RaftCore:
         removes, until that configuration is committed: the others may need the log of such a member
         to make progress (dissertation §4.2.2)."""
         self._configurations.committed(self.commit_index)
-        return self._configurations.may_be_voter(self._node_id) and not self.recovering
+        is_held_back = self.recovering or self.abstains
+        return self._configurations.may_be_voter(self._node_id) and not is_held_back
 
     @property
     def is_only_voter(self) -> bool:
-        """Whether it can elect itself, and commit alone."""
+        """Whether it needs no other member to be elected and to commit. It may abstain."""
         return self.members.voting == (self._node_id,) and not self.recovering
 
     def recovered(self) -> None:
-        """The log has, durably, every batch that this member ever acknowledged. Its votes count in
-        full again."""
+        """The log has, durably, every batch that this member ever acknowledged. All its votes count
+        in full again, and it may be a candidate."""
         self.recovering = False
+        self._former_end = None
         self.outbox.events.append(Recovered())
 
     @property
@@ -419,7 +430,8 @@ class RaftCore:
     def campaign(self, now: float) -> None:
         """Start an election at once, without a pre-vote.
 
-        Does nothing on a leader or a learner, or if a leader may rely on this member's promise.
+        Does nothing on a leader or a learner, on a member that recovers or abstains, or if a leader
+        may rely on this member's promise.
         """
         self.unquiesce(now)
         if self._is_voter and self._may_vote(now):
@@ -438,6 +450,29 @@ class RaftCore:
         because a second candidate splits the votes. Each may take twice as long as the last flush.
         """
         self._election_at += late_s + 4 * self.disk_delay_s
+
+    def abstain(self, now: float) -> None:
+        """Do not lead until :meth:`resume_candidacy`. The member votes and follows as usual.
+
+        A candidate gives up its election. A leader steps down at once, and tells the voter with the
+        most of its log to start an election.
+        """
+        self.abstains = True
+        # Votes that arrive late would still elect it.
+        self._votes = {}
+        if self.leadership is not None:
+            self.unquiesce(now)
+            self._resign(self.leadership, now)
+        elif self.role is not Role.FOLLOWER:
+            self._become_follower(self.term, None, now)
+
+    def resume_candidacy(self, now: float) -> None:
+        """End :meth:`abstain`. The only voter campaigns at once, others after their timeout."""
+        if not self.abstains:
+            return
+        self.abstains = False
+        if self.is_only_voter:
+            self.campaign(now)
 
     def feed(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Send ``batches``, which are not in memory, to a follower.
@@ -636,6 +671,7 @@ class RaftCore:
         # A majority has each committed batch, and votes only for a candidate that has it too. So a
         # new leader has every committed batch (§5.4.1).
         is_up_to_date = (request.last_term, request.last_index) >= (log.last_term, log.last_index)
+        is_weak = self.recovering and not (is_up_to_date and self._reaches_former_end(request))
         if self.recovering:
             # It cannot lead, so its own uncommitted batches must not hold back those that can.
             is_up_to_date |= request.last_index >= self.commit_index
@@ -660,8 +696,16 @@ class RaftCore:
             term = self.term
             if is_granted:
                 self._grant_vote(sender, now)
-        response = VoteResponse(term, is_granted, request.pre, weak=is_granted and self.recovering)
+        response = VoteResponse(term, is_granted, request.pre, weak=is_granted and is_weak)
         self.outbox.hard_state_messages.append((sender, response))
+
+    def _reaches_former_end(self, request: VoteRequest) -> bool:
+        """Whether the candidate is known to be as up to date as the log that this member lost.
+
+        A vote compares only the ends of two logs, so it does not need the lost batches.
+        """
+        former_end = self._former_end
+        return former_end is not None and (request.last_term, request.last_index) >= former_end
 
     def _defer_election(self, now: float) -> None:
         """Let the member that was granted a pre-vote start its election first.
@@ -861,8 +905,8 @@ class RaftCore:
     def _resign(self, leadership: Leadership, now: float) -> None:
         """Send the commit index to all members, let another one be elected, and step down.
 
-        The successor is the voter with the most of this log. It has the final configuration,
-        because that is committed.
+        The successor is the voter with the most of this log. If this leader was removed, the
+        successor has the final configuration, because that is committed.
         """
         leadership.notify_all()
         messages = self.outbox.messages

@@ -55,6 +55,37 @@ def test_a_weak_vote_requires_only_the_committed_batches(last_index: int, vote: 
     assert answer.vote is vote
 
 
+@pytest.mark.parametrize("pre", [True, False], ids=["pre-vote", "vote"])
+@pytest.mark.parametrize(
+    ("terms", "last_term", "last_index", "vote"),
+    [
+        pytest.param([1], 2, 5, Vote.GRANTED, id="at the former end"),
+        pytest.param([1], 3, 2, Vote.GRANTED, id="shorter, of a later term"),
+        pytest.param([1], 2, 4, Vote.WEAK, id="before the former end"),
+        pytest.param([1], 1, 9, Vote.WEAK, id="longer, of an earlier term"),
+        pytest.param([1, 3, 3], 3, 3, Vote.GRANTED, id="at the end of the new log"),
+        pytest.param([1, 3, 3], 3, 2, Vote.WEAK, id="before the end of the new log"),
+        pytest.param([1], 0, 0, Vote.REFUSED, id="without a committed batch"),
+    ],
+)
+def test_a_full_vote_requires_the_former_end_and_the_new_log(
+    pre: bool, terms: list[int], last_term: int, last_index: int, vote: Vote
+) -> None:
+    core, _ = make_core(terms, term=3, commit_index=1, former_end=(2, 5))
+    core.receive(A, vote_request(4, last_index, last_term, pre=pre), 1.0)
+    (answer,) = sent_to(core.take_ready(), A)
+    assert isinstance(answer, VoteResponse)
+    assert answer.vote is vote
+
+
+def test_a_member_that_knows_its_former_end_is_no_candidate() -> None:
+    core, _ = make_core([1], term=2, former_end=(2, 5))
+    core.campaign(1.0)
+    core.tick(core.deadline)
+    assert sent_to(core.take_ready(), A) == []
+    assert core.term == 2
+
+
 # -- until when ------------------------------------------------------------------------------------
 
 

@@ -34,7 +34,9 @@ def make_core(
     config: RaftConfig = CONFIG,
     log: MemoryLog | None = None,
     commit_index: int = 0,
+    former_end: tuple[int, int] | None = None,
 ) -> tuple[RaftCore, MemoryLog]:
+    """Create a follower. With ``former_end``, a term and an index, it has lost its log."""
     log = log or MemoryLog(batches_of(terms))
     core = RaftCore(
         node_id=ME,
@@ -45,6 +47,8 @@ def make_core(
         rng=FixedRng(0.0),
         now=0.0,
         commit_index=commit_index,
+        recovering=former_end is not None,
+        former_end=former_end,
     )
     core._promised_until = float("-inf")  # as if it had started long ago
     return core, log
