@@ -648,6 +648,7 @@ class LogService:
             allow_follower=allow_follower,
             methods=request.methods,
             wanted=wanted,
+            check_bodies=not request.skip_body_check,
         )
 
     def _message_of(self, fetch: Fetched, cursor: "PartitionCursor") -> FetchMessage:

@@ -8,13 +8,14 @@ a batch at or before the wanted one. The functions here do the rest:
 3. They let the file remember where the next batch begins, so that a sequential read needs no walk.
 
 :func:`read_batches` checks the bodies, and returns batches of all kinds. :func:`read_records`
-serves a consumer: it returns the stored bytes of the batches with records, and leaves the check of
-the bodies to the client. A ``byte_position`` counts in the file, and ``at`` in the bytes that were
+serves a consumer: it returns the stored bytes of the batches with records, and can leave the check
+of the bodies to it. Both end before a batch that is corrupt or cannot be read, and raise only if
+that is the first one. A ``byte_position`` counts in the file, and ``at`` in the bytes that were
 read.
 """
 
+import errno
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -24,14 +25,15 @@ from quorumlog.log.format.batch import (
     HEADER_SIZE,
     Batch,
     BatchHeader,
-    check_body,
     decode_header,
 )
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.scan import (
     Span,
     check_headers,
+    check_stored_body,
     header_at,
+    read_ahead,
     skip_unchecked,
     walk_headers,
 )
@@ -56,7 +58,7 @@ requests it again for each read."""
 class Fetched(NamedTuple):
     """Complete RECORDS batches as they are stored, and the offset after them.
 
-    The first batch may begin before the requested offset. Bodies are not checked:
+    The first batch may begin before the requested offset. Bodies may be unchecked:
     ``iterate_batches`` compares them with the checksum of the producer. This is a tuple, because
     each fetch creates one.
 
@@ -117,8 +119,13 @@ def read_batches_at(
     """
     found: dict[int, Batch] = {}
     # Corruption is reported below, by the call that needs the batch first.
-    with suppress(Corrupt, ProtocolError):
+    try:
         found.update(_pick(opened, entry, last_index, sorted(offsets)))
+    except (Corrupt, ProtocolError):
+        pass
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
     if offsets[0] not in found:
         found[offsets[0]] = batch_of(opened, *_walk_to(opened, entry, last_index, offsets[0]))
     return found
@@ -141,7 +148,7 @@ def _pick(
             at = skip_unchecked(data, at, offset)
             while at + HEADER_SIZE > len(data):
                 begin += at
-                data = opened.file.read_at(begin, _WALK_BYTES)
+                data = read_ahead(opened.file, begin, _WALK_BYTES)
                 if len(data) < HEADER_SIZE:
                     return
                 at = skip_unchecked(data, 0, offset)
@@ -175,7 +182,7 @@ def _walk_to(
     data = b""
     while index <= last_index:
         if len(data) < HEADER_SIZE:
-            data = opened.file.read_at(byte_position, _WALK_BYTES)
+            data = read_ahead(opened.file, byte_position, _WALK_BYTES)
         header = header_at(data, 0, opened.path, byte_position, index)
         records_before = offset - header.base_offset
         if records_before < header.record_count:
@@ -191,13 +198,31 @@ def read_batches(opened: OpenSegment, where: Range, max_bytes: int) -> tuple[lis
     returns the rest of ``where``.
 
     Raises:
-        Corrupt: a header or a body is damaged.
+        Corrupt: the first batch is damaged, or cannot be found because a header before it is.
     """
-    cipher = opened.cipher
-    if cipher is not None:
+    if opened.cipher is not None:
         max_bytes = min(max_bytes, _MAX_ENCRYPTED_BYTES)
     begin, index = _start_of(opened, where)
     data = _first_read(opened, where, begin, max_bytes)
+    while True:
+        try:
+            return _batches_in(opened, where, data, begin, index, max_bytes)
+        except Corrupt as error:
+            max_bytes = _bytes_before(error, begin)
+
+
+def _bytes_before(error: Corrupt, begin: int) -> int:
+    """The size of the batches from byte ``begin`` up to the corrupt one. Raises if it is 0."""
+    if error.position <= begin:
+        raise error
+    return error.position - begin
+
+
+def _batches_in(
+    opened: OpenSegment, where: Range, data: bytes, begin: int, index: int, max_bytes: int
+) -> tuple[list[Batch], Range]:
+    """As :func:`read_batches`, from ``data``. Raises Corrupt for any damaged batch."""
+    cipher = opened.cipher
     headers = _headers_in(data, opened.path, begin, index, where.last_index, max_bytes)
     last = headers[-1]
     end = sum(header.size_bytes for header in headers)
@@ -225,10 +250,7 @@ def _checked(
     body = data[body_at : body_at + header.body_length]
     if header.flags & ENCRYPTED:
         raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
-    try:
-        check_body(header, body)
-    except ProtocolError as error:
-        raise Corrupt(path, byte_position + at, f"batch {header.index}", str(error)) from error
+    check_stored_body(header, body, path, byte_position + at)
     return Batch(header, data[at:body_at], body)
 
 
@@ -238,35 +260,49 @@ def read_records(
     max_bytes: int,
     end_offset: int,
     max_records: int | None,
+    *,
+    check_bodies: bool = False,
 ) -> tuple[Fetched, Entry]:
     """The RECORDS batches of ``where`` with a base offset before ``end_offset``, and the place of
     the next batch.
 
-    Reads at least one batch. If it has no records, ``data`` is empty.
+    Reads at least one batch. If it has no records, ``data`` is empty. Decryption checks the bodies
+    even without ``check_bodies``.
 
     Raises:
-        Corrupt: a header is damaged.
+        Corrupt: the first batch is damaged, or cannot be found because a header before it is.
     """
     cipher = opened.cipher
     if cipher is not None:
         max_bytes = min(max_bytes, _MAX_ENCRYPTED_BYTES)
     begin, index = _start_of(opened, where)
     data = _first_read(opened, where, begin, max_bytes)
-    span = check_headers(
-        data,
-        opened.path,
-        begin,
-        index,
-        where.last_index,
-        min(max_bytes, len(data)),
-        end_offset,
-        _NO_MAX_RECORDS if max_records is None else max_records,
-        is_encrypted=cipher is not None,
-    )
-    data = _whole(opened, data, begin, span.end)
+    check_bodies = check_bodies and cipher is None
+    while True:
+        try:
+            span = check_headers(
+                data,
+                opened.path,
+                begin,
+                index,
+                where.last_index,
+                min(max_bytes, len(data)),
+                end_offset,
+                _NO_MAX_RECORDS if max_records is None else max_records,
+                is_encrypted=cipher is not None,
+                check_bodies=check_bodies,
+            )
+            if span.end > len(data):
+                data = _whole(opened, data, begin, span.end)
+                if check_bodies and not span.others:
+                    _checked(opened.path, begin, decode_header(data), memoryview(data), 0)
+            fetched = _records_in(opened, data, begin, span)
+            break
+        except Corrupt as error:
+            max_bytes = _bytes_before(error, begin)
     behind = Entry(span.next_index, begin + span.end, span.next_offset, 0, 0)
     opened.remember(behind)
-    return _records_in(opened, data, begin, span), behind
+    return fetched, behind
 
 
 def _records_in(opened: OpenSegment, data: bytes, begin: int, span: Span) -> Fetched:
@@ -303,7 +339,7 @@ def _first_read(opened: OpenSegment, where: Range, begin: int, max_bytes: int) -
     size_bytes = max(max_bytes, 0) + HEADER_SIZE
     if where.end:
         size_bytes = min(size_bytes, where.end - begin)
-    return opened.file.read_at(begin, size_bytes)
+    return read_ahead(opened.file, begin, size_bytes)
 
 
 def _whole(opened: OpenSegment, data: bytes, begin: int, size_bytes: int) -> bytes:
@@ -343,7 +379,7 @@ def _start_of(opened: OpenSegment, where: Range) -> tuple[int, Index]:
         return hint.byte_position, Index(first_index)
     byte_position, index = entry.byte_position, entry.index
     while index < first_index:
-        data = opened.file.read_at(byte_position, _WALK_BYTES)
+        data = read_ahead(opened.file, byte_position, _WALK_BYTES)
         span = _pass_headers(opened, data, byte_position, index, first_index - 1, _NO_MAX_RECORDS)
         if span.next_index > first_index:
             # A gap covers it.

@@ -172,11 +172,12 @@ class LogView:
         """Complete batches from ``first_index`` on.
 
         Returns at least one batch if there is any, and otherwise at most ``max_bytes``. There may
-        be fewer batches than would fit. Headers and bodies from disk are checked.
+        be fewer batches than would fit. Headers and bodies from disk are checked, and the result
+        ends before a damaged batch.
 
         Raises:
             IndexOutOfRange: ``first_index`` is before the start of the log.
-            Corrupt: the stored data is damaged.
+            Corrupt: the first batch is damaged.
             StorageError: the disk cannot be read.
         """
         state, layout = self._state, self._layout
@@ -232,19 +233,25 @@ class LogView:
             return Offset(where.entry.base_offset)
 
     def fetch(
-        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None = None
+        self,
+        offset: int,
+        max_bytes: int,
+        end_offset: int,
+        max_records: int | None = None,
+        *,
+        check_bodies: bool = False,
     ) -> Fetched:
         """The encoded RECORDS batches from the one that contains ``offset`` on.
 
         Returns batches with a base offset before ``end_offset`` (the high watermark): at least one
         if ``offset < end_offset``, and otherwise at most ``max_bytes`` and ``max_records``. Batches
         of other kinds are left out. If there are only such batches, or compacted ones, ``data`` is
-        empty, and ``next_offset`` tells where to continue. Bodies are not checked, because the
-        consumer does that.
+        empty, and ``next_offset`` tells where to continue. The result ends before a damaged batch.
+        Without ``check_bodies``, the caller has to check the bodies.
 
         Raises:
             OffsetOutOfRange: ``offset`` is before the start of the log or after ``end_offset``.
-            Corrupt: a stored header is damaged.
+            Corrupt: the first batch is damaged.
             StorageError: the disk cannot be read.
         """
         state, layout = self._state, self._layout
@@ -267,13 +274,17 @@ class LogView:
                 return _fetched(batches, end_offset, max_records)
         opened, where = self._lookup.at_offset(offset, is_near_enough=True)
         with opened:
-            fetched, _ = read_records(opened, where, max_bytes, end_offset, max_records)
+            fetched, _ = read_records(
+                opened, where, max_bytes, end_offset, max_records, check_bodies=check_bodies
+            )
         if fetched.next_offset == offset:
             # All batches within max_bytes had no records. Search for the one that contains the
             # offset.
             opened, where = self._lookup.at_offset(offset)
             with opened:
-                fetched, _ = read_records(opened, where, max_bytes, end_offset, max_records)
+                fetched, _ = read_records(
+                    opened, where, max_bytes, end_offset, max_records, check_bodies=check_bodies
+                )
         if max_records is None and fetched.next_offset < end_offset:
             return self._with_unwritten(fetched, max_bytes - len(fetched.data), end_offset)
         return fetched

@@ -1,5 +1,6 @@
 """Reads the batches of a segment file in order."""
 
+import errno
 import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -33,9 +34,11 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.runs import INDEX_AT, MIN_RUN_BYTES, RETRY_BYTES, Run, find_run
 from quorumlog.ports import File, Readable
+from quorumlog.types import Buffer
 
-_PLACE: Final = struct.Struct("<I4xIIQ8xQ28xQ4x")
-"""Of a batch header: magic, body_length, record_count, index, base_offset and the shape."""
+_PLACE: Final = struct.Struct("<IIIIQ8xQ28xQ4x")
+"""Of a batch header: magic, body_crc, body_length, record_count, index, base_offset and the
+shape."""
 _EXTENT: Final = struct.Struct("<I4xII16xQ")
 """Of a batch header: magic, body_length, record_count and base_offset."""
 _ENCRYPTED_BIT: Final = ENCRYPTED << SHAPE_FLAGS_SHIFT
@@ -48,6 +51,31 @@ _NO_END: Final = 2**64
 _BIG_BATCH_BYTES: Final = 16 * 1024
 _SCAN_BYTES: Final = 1024 * 1024
 _ZERO_PAGE: Final = bytes(4096)
+_SECTOR_BYTES: Final = 512
+
+
+def read_ahead(file: File, byte_position: int, size_bytes: int) -> bytes:
+    """As ``File.read_at``, for a caller that needs only the header at ``byte_position``. The result
+    ends before a sector that cannot be read. Raises OSError if that has a part of the header."""
+    try:
+        return file.read_at(byte_position, size_bytes)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+    # In order, because a disk may take seconds for each read that fails.
+    data = bytearray()
+    while len(data) < size_bytes:
+        at = byte_position + len(data)
+        try:
+            sector = file.read_at(at, _SECTOR_BYTES - at % _SECTOR_BYTES)
+        except OSError as error:
+            if error.errno != errno.EIO or len(data) < HEADER_SIZE:
+                raise
+            break
+        if not sector:
+            break
+        data += sector
+    return bytes(data[:size_bytes])
 
 
 def walk_headers(
@@ -68,8 +96,8 @@ def walk_headers(
     while index <= last_index:
         at = byte_position - chunk_byte_position
         if at + HEADER_SIZE > len(chunk):
-            chunk = file.read_at(
-                byte_position, HEADER_SIZE if size_bytes > _BIG_BATCH_BYTES else chunk_bytes
+            chunk = read_ahead(
+                file, byte_position, HEADER_SIZE if size_bytes > _BIG_BATCH_BYTES else chunk_bytes
             )
             chunk_byte_position = byte_position
             at = 0
@@ -154,6 +182,7 @@ def check_headers(
     max_records: int,
     *,
     is_encrypted: bool,
+    check_bodies: bool = False,
 ) -> Span:
     """The batches from ``index`` on in ``data``, which was read at ``byte_position`` of the file.
 
@@ -162,8 +191,11 @@ def check_headers(
     the read itself are the cost of a fetch, so small batches are checked in runs, and the loop
     accepts other RECORDS and GAP batches without a call. ``fields_at`` decides about the rest.
 
+    With ``check_bodies``, it also checks the bodies of RECORDS batches, except for a first one that
+    ends after ``data``.
+
     Raises:
-        Corrupt: a header is damaged, has another index, or is encrypted without ``is_encrypted``.
+        Corrupt: a batch is damaged, has another index, or is encrypted without ``is_encrypted``.
     """
     if len(data) < HEADER_SIZE:
         fields_at(data, 0, path, byte_position, index)
@@ -180,7 +212,7 @@ def check_headers(
     while True:
         body_at = at + HEADER_SIZE
         head = data[at:body_at]
-        magic, length, record_count, found, base_offset, shape = unpack(head)
+        magic, body_crc, length, record_count, found, base_offset, shape = unpack(head)
         if not (
             checksum(head) == INTACT_CRC
             and magic == MAGIC
@@ -207,6 +239,10 @@ def check_headers(
                 break
             if behind >= end_offset:
                 last_index = index
+        if check_bodies and next_at <= len(data) and not shape & _KIND_BITS:
+            body = (data if length <= MAX_COPIED_BYTES else memoryview(data))[body_at:next_at]
+            if checksum(body) != body_crc:
+                check_stored_body(verified_header(head), body, path, byte_position + at)
         if shape == plain_shape:
             index += 1
         else:
@@ -223,7 +259,7 @@ def check_headers(
         if run_from <= at <= last_run_at and length <= MAX_COPIED_BYTES and not shape & _KIND_BITS:
             # More batches like this one probably follow. The last one is left to this loop.
             max_batches = min(last_index - index, (sure_offset - behind - 1) // record_count)
-            run = find_run(data, at, last_at, max_batches, {shape}, with_bodies=False)
+            run = find_run(data, at, last_at, max_batches, {shape}, with_bodies=check_bodies)
             end = None if run is None else _end_of_run(run, index, sure_offset)
             if run is None or end is None:
                 run_from = at + RETRY_BYTES
@@ -262,6 +298,14 @@ def header_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) 
         Corrupt: the header is damaged, or has another index.
     """
     return header_of(fields_at(chunk, at, path, byte_position, index))
+
+
+def check_stored_body(header: BatchHeader, body: Buffer, path: str, byte_position: int) -> None:
+    """Raise Corrupt unless ``body`` fits ``header``, which is at ``byte_position`` of the file."""
+    try:
+        check_body(header, body)
+    except ProtocolError as error:
+        raise Corrupt(path, byte_position, f"batch {header.index}", str(error)) from error
 
 
 def fields_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> Fields:

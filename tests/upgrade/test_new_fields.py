@@ -32,8 +32,11 @@ _ONE_PAGE = "The response has everything, and names no further page."
 _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no node reads it."
 _USES_ATTEMPTS = "The job uses an attempt. A refusal would end the call, so that all jobs use one."
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
+_NO_BODY_CHECK = "Earlier releases never check the bodies of a fetch."
 
 HARMLESS = {
+    "quorumlog.v1.ConsumeRequest.skip_body_check": _NO_BODY_CHECK,
+    "quorumlog.v1.FetchRequest.skip_body_check": _NO_BODY_CHECK,
     "quorumlog.v1.MetadataRequest.min_partitions": "The client asks a majority of the nodes.",
     "quorumlog.v1.JoinGroupRequest.stop": _USES_ATTEMPTS,
     "quorumlog.v1.JoinGroupRequest.Failure.retry_later": _USES_ATTEMPTS,

@@ -701,6 +701,7 @@ class Broker:
         isolation: Isolation = _STABLE,
         hold: Hold | None = None,
         search: "Search | None" = None,
+        check_bodies: bool = True,
     ) -> Fetch:
         """Committed batches from ``offset`` on: about ``max_bytes``, at least one batch.
 
@@ -713,6 +714,7 @@ class Broker:
         With ``search``, it may omit the records that this does not ask for.
         Batches are translated if a reader of ``methods`` cannot decode them (``translation.py``).
         A reader that is behind gets only as much as its ``hold`` can take, perhaps nothing.
+        A reader that verifies the bodies itself can turn off ``check_bodies`` until one is corrupt.
         The wait ends at once if the leader steps down, or the replica is closed or fenced.
 
         Raises:
@@ -739,7 +741,7 @@ class Broker:
             if not allow_follower:
                 self._leading(info)
         return await self.fetcher.fetch(
-            replica, offset, max_bytes, wanted, methods, isolation, hold, search
+            replica, offset, max_bytes, wanted, methods, isolation, hold, search, check_bodies
         )
 
     async def time_spans(

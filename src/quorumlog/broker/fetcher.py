@@ -71,6 +71,7 @@ class _Read(NamedTuple):
     max_bytes: int
     start: int
     end: int
+    check_bodies: bool = True
 
 
 class Fetcher:
@@ -103,6 +104,7 @@ class Fetcher:
         isolation: Isolation,
         hold: Hold | None,
         search: "Search | None" = None,
+        check_bodies: bool = True,
     ) -> Fetch:
         start, end = self._range_around(replica, offset, isolation)
         if offset < start and max_bytes:
@@ -117,7 +119,7 @@ class Fetcher:
         aborted = aborted_of(replica) if isolation is _STABLE else None
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end, wanted is not None)
-        read = _Read(replica, offset, max_bytes, start, end)
+        read = _Read(replica, offset, max_bytes, start, end, check_bodies)
         if search is not None:
             data, stop, count = await self._search(read, search, wanted)
             if data is None:
@@ -274,9 +276,12 @@ class Fetcher:
         """Read from the local log, as work that can wait. None: the records were deleted or have
         moved to the bucket meanwhile, so the fetch starts again."""
         replica, offset = read.replica, read.offset
+        fetch = partial(
+            replica.log.fetch, offset, read.max_bytes, read.end, check_bodies=read.check_bodies
+        )
         await defer(Work.READ)
         try:
-            found = await replica.read(partial(replica.log.fetch, offset, read.max_bytes, read.end))
+            found = await replica.read(fetch)
         except OffsetOutOfRange:
             if offset >= replica.log.start_offset:
                 raise

@@ -16,7 +16,7 @@ that has had transactions, it gets the marker with any version, as it would from
 
 from typing import Final
 
-from quorumlog.errors import OffsetOutOfRange
+from quorumlog.errors import Corrupt, OffsetOutOfRange
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.partition.values import Isolation
@@ -75,6 +75,8 @@ async def end_of_records(node: KafkaNode, topic: str, partition: int, offsets: r
             if probe >= error.start:
                 raise
             found = error.start  # retention has passed the search
+        except Corrupt:
+            found = probe + 1  # the records before a lost batch stay readable
         if found is None:
             high = probe
         else:

@@ -34,6 +34,7 @@ class PartitionCursor:
     methods: int = NO_METHODS
     wanted: ReadFilter | None = None
     search: "Search | None" = None
+    check_bodies: bool = True
 
     async def read(
         self, hold: Hold, max_bytes: int, wait_s: float, timeout_s: float | None = None
@@ -69,6 +70,7 @@ class PartitionCursor:
                     methods=self.methods,
                     hold=hold,
                     search=self.search,
+                    check_bodies=self.check_bodies,
                 )
             except NotLeader:
                 if self.leaders is None:

@@ -43,6 +43,7 @@ class Partitions(Protocol):
         methods: int,
         hold: Hold,
         search: "Search | None",
+        check_bodies: bool,
     ) -> Fetch: ...
 
 

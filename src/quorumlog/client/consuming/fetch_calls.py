@@ -3,6 +3,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
@@ -165,9 +166,23 @@ class FetchCalls:
     async def pages(
         self, request: pb.FetchRequest, topic_id: TopicId, repetition: pb.FetchRequest | None = None
     ) -> FetchedPages:
-        """Return the leader's response to ``request``, or after a failure to ``repetition``."""
+        """Return the leader's response to ``request``, or after a failure to ``repetition``.
+
+        After a wrong checksum, it asks again, and lets the leader check and repair the bodies.
+        """
+        request.skip_body_check = True
+        response = await self._call(request, topic_id, repetition)
+        request.skip_body_check = False
+        with suppress(ProtocolError):
+            return FetchedPages.of(request, response, self._metrics)
+        response = await self._call(request, topic_id, repetition)
+        return FetchedPages.of(request, response, self._metrics)
+
+    async def _call(
+        self, request: pb.FetchRequest, topic_id: TopicId, repetition: pb.FetchRequest | None
+    ) -> pb.FetchResponse:
         held_s = request.max_wait_ms / 1000
-        response = await self._leader_calls.call(
+        return await self._leader_calls.call(
             request.topic,
             request.partition,
             LOG_SERVICE + "Fetch",
@@ -178,7 +193,6 @@ class FetchCalls:
             topic_id=topic_id,
             repetition=repetition,
         )
-        return FetchedPages.of(request, response, self._metrics)
 
     async def wait_at(
         self, topic: str, partition: int, offset: int, max_wait_s: float, topic_id: TopicId

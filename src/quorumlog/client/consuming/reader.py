@@ -77,8 +77,8 @@ SHORTEST_SILENCE_S: Final = 10.0
 """The smallest such limit, for a reader whose retry timeout is below ``SILENCE_LIMIT_S``."""
 
 DAMAGED_LIMIT: Final = 3
-"""After this number of consecutive damaged responses, the leader's data is considered corrupt.
-Fewer may be damaged in transit."""
+"""After this number of consecutive damaged responses, the reader gives up. After the first one, it
+lets the leader check the bodies, which then repairs a corrupt one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -571,6 +571,7 @@ class PartitionReader(Generic[V]):
             topic_id=self.topic_id,
             filter=None if wanted is None else wanted._asdict(),
             methods=readable_methods(),
+            skip_body_check=not self._damaged,
         )
 
     def _accept_at_end(self, response: pb.FetchResponse) -> bool:

@@ -35,7 +35,13 @@ from quorumlog.access.call_rules import STORED
 from quorumlog.broker.response_memory import (
     UNCOUNTED_BYTES,
 )
-from quorumlog.errors import InvariantViolation, NotLeader, OffsetOutOfRange, QuorumlogError
+from quorumlog.errors import (
+    InvariantViolation,
+    NotLeader,
+    OffsetOutOfRange,
+    ProtocolError,
+    QuorumlogError,
+)
 from quorumlog.kafka import holes, read_ahead
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -93,11 +99,13 @@ class _Read:
         takes_markers: whether the client gets a marker if the partition ends in a hole.
         parts: the batches so far, in Kafka's format.
         is_slow: the last pass has left it to ``task``, or found no free download or memory.
+        has_met_corruption: the translation has found a wrong checksum.
     """
 
     __slots__ = (
         "end",
         "followed",
+        "has_met_corruption",
         "is_slow",
         "offset",
         "partition",
@@ -121,7 +129,7 @@ class _Read:
         self.end = -1
         self.takes_markers = False
         self.parts: list[Buffer] = []
-        self.is_slow = False
+        self.is_slow = self.has_met_corruption = False
         self.task: asyncio.Task[Fetch] | None = None
 
     @property
@@ -379,7 +387,13 @@ class _Passes:
                     self._max_bytes = self._size_bytes
                 return  # this saves the translation of a batch that does not fit
             takes_zstd = read.followed.topic.takes_zstd
-            parts, end = await self._translate(read, fetched, room_bytes, takes_zstd)
+            try:
+                parts, end = await self._translate(read, fetched, room_bytes, takes_zstd)
+            except ProtocolError:
+                if read.has_met_corruption:
+                    raise
+                read.has_met_corruption = True
+                continue
             if parts:
                 self._add(read, parts, end, room_bytes)
                 return
@@ -505,7 +519,10 @@ class _Passes:
             self._begin_early_reads(self._max_bytes - self._size_bytes - max_bytes)
         try:
             fetched = await (
-                early or self._stored(read.topic, read.partition, read.offset, max_bytes)
+                early
+                or self._stored(
+                    read.topic, read.partition, read.offset, max_bytes, read.has_met_corruption
+                )
             )
         except OffsetOutOfRange:
             return await self._start(read, self._confirm_out_of_range(read))
@@ -534,9 +551,18 @@ class _Passes:
                     reading = self._stored(topic, asked.partition, offset, max_bytes)
                     self._early_reads[key] = asyncio.create_task(reading)
 
-    async def _stored(self, topic: str, partition: int, offset: int, max_bytes: int) -> Fetch:
+    async def _stored(
+        self, topic: str, partition: int, offset: int, max_bytes: int, check_bodies: bool = False
+    ) -> Fetch:
+        """The translation checks the bodies, so the log does that only to repair a corrupt one."""
         return await self._broker.fetch(
-            topic, partition, offset, max_bytes, 0, isolation=self._isolation
+            topic,
+            partition,
+            offset,
+            max_bytes,
+            0,
+            isolation=self._isolation,
+            check_bodies=check_bodies,
         )
 
     # -- reading ahead -------------------------------------------------------------------------

@@ -365,7 +365,7 @@ class Start(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., earliest: bool = ..., latest: bool = ...) -> None: ...
 
 class FetchRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "max_bytes", "max_wait_ms", "topic_id", "allow_follower", "omit_batches", "filter", "methods", "search")
+    __slots__ = ("topic", "partition", "start", "max_bytes", "max_wait_ms", "topic_id", "allow_follower", "omit_batches", "filter", "methods", "search", "skip_body_check")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -377,6 +377,7 @@ class FetchRequest(_message.Message):
     FILTER_FIELD_NUMBER: _ClassVar[int]
     METHODS_FIELD_NUMBER: _ClassVar[int]
     SEARCH_FIELD_NUMBER: _ClassVar[int]
+    SKIP_BODY_CHECK_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
@@ -388,7 +389,8 @@ class FetchRequest(_message.Message):
     filter: FetchFilter
     methods: int
     search: FetchSearch
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., omit_batches: bool = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., search: _Optional[_Union[FetchSearch, _Mapping]] = ...) -> None: ...
+    skip_body_check: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., omit_batches: bool = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., search: _Optional[_Union[FetchSearch, _Mapping]] = ..., skip_body_check: bool = ...) -> None: ...
 
 class FetchSearch(_message.Message):
     __slots__ = ("conditions", "end_offset")
@@ -440,7 +442,7 @@ class FetchResponse(_message.Message):
     def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., topic_partitions: _Optional[int] = ..., has_tail: bool = ..., is_filtered: bool = ..., has_allowance: bool = ..., withheld_bytes: _Optional[int] = ..., scan_end_offset: _Optional[int] = ...) -> None: ...
 
 class ConsumeRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "max_bytes", "follow", "topic_id", "filter", "methods", "max_lag_bytes", "allowance_bytes")
+    __slots__ = ("topic", "partition", "start", "max_bytes", "follow", "topic_id", "filter", "methods", "max_lag_bytes", "allowance_bytes", "skip_body_check")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -451,6 +453,7 @@ class ConsumeRequest(_message.Message):
     METHODS_FIELD_NUMBER: _ClassVar[int]
     MAX_LAG_BYTES_FIELD_NUMBER: _ClassVar[int]
     ALLOWANCE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SKIP_BODY_CHECK_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
@@ -461,7 +464,8 @@ class ConsumeRequest(_message.Message):
     methods: int
     max_lag_bytes: int
     allowance_bytes: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., follow: bool = ..., topic_id: _Optional[int] = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., max_lag_bytes: _Optional[int] = ..., allowance_bytes: _Optional[int] = ...) -> None: ...
+    skip_body_check: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., follow: bool = ..., topic_id: _Optional[int] = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., max_lag_bytes: _Optional[int] = ..., allowance_bytes: _Optional[int] = ..., skip_body_check: bool = ...) -> None: ...
 
 class TailRequest(_message.Message):
     __slots__ = ("id", "consume")
