@@ -1,32 +1,38 @@
-"""Finds corruption in the sealed segments of an open log before a reader does.
+"""Finds corruption in the segments of an open log before a reader does.
 
 The scrubber reads files at a limited rate and takes no lock of the log, so writers never wait for
-it. If the log deletes or compacts a segment in the meantime, the segment may look damaged.
-Therefore the scrubber checks a damaged segment a second time.
+it. It reads the active segment up to its mark, which covers only synced batches. If the log
+deletes, compacts or truncates a segment in the meantime, the segment may look damaged. Therefore a
+finding counts only if two checks in a row have it, and the log has not changed that place.
 
 It finds bit rot only when the operating system reads the disk, not the page cache. That is the case
 for segments that have not been read for a long time.
 """
 
+from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import Closed, ConfigError, Corrupt, LogFenced, StorageError
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
-from quorumlog.log.inspection.examined import Task
+from quorumlog.log.inspection.examined import Examined, Task
 from quorumlog.log.inspection.inventory import SegmentFile
-from quorumlog.log.segments.paths import first_indexes_of, parent_of, segment_name
+from quorumlog.log.inspection.survey import SafeReader
+from quorumlog.log.segments.disk_errors import lacks_descriptor
+from quorumlog.log.segments.mark import Mark, MarkPages
+from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.throttle import MIN_BYTES_S, Stopped, StopSignal, Throttle
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index
 
-MAX_REPORTED: Final = 10_000
-"""Number of findings that are remembered, so that each is reported once. After more, some are
-repeated."""
+_MAX_ATTEMPTS: Final = 4
+"""A segment that changes during so many checks is left to the next pass."""
 
 DEFAULT_PAUSE_S: Final = 3600.0
 
@@ -35,15 +41,27 @@ _log = get_logger("quorumlog.log")
 
 @dataclass(frozen=True, slots=True)
 class _Place:
-    """A segment. Compaction increases its generation."""
+    """A segment. Compaction increases its generation. ``next_index`` is the first index of the next
+    one, or None if batches may be appended to this one."""
 
     first_index: Index
     path: str
     generation: int
+    next_index: Index | None
+
+
+class _Reported(NamedTuple):
+    """The findings of a segment, and the stamp that its file had. A repair changes the stamp."""
+
+    stamp: Sequence[int]
+    findings: frozenset[Finding]
 
 
 class ScrubbedLog(Protocol):
     """What a scrubber needs of a log, see :class:`quorumlog.log.log.Log`."""
+
+    @property
+    def directory(self) -> str: ...
 
     def segments(self) -> list[SegmentInfo]: ...
 
@@ -71,18 +89,30 @@ def log_finding(finding: Finding, **context: object) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The result for one segment. It has no findings if the segment was deleted, compacted or
-    truncated in the meantime."""
+    """The result for one segment. It has no findings if the segment was deleted in the meantime.
+
+    Attributes:
+        first_index: for :meth:`Scrubber.check`. None: the result is about the list of segments.
+        obstacle: why the segment, or the rest of the log, could not be checked. Otherwise empty.
+    """
 
     path: str
     findings: tuple[Finding, ...] = ()
+    first_index: Index | None = None
+    obstacle: str = ""
+
+    @property
+    def damage(self) -> list[Finding]:
+        """The findings that mean lost data."""
+        return [each for each in self.findings if each.severity is Severity.DAMAGE]
 
 
 class Scrubber:
-    """Checks the sealed segments of one log in order, again and again. One thread calls it.
+    """Checks the segments of one log in order, again and again. One thread at a time calls it.
 
-    The first pass begins at a segment that depends on the time. Otherwise a process that always
-    ends before a pass is complete would check only the first segments.
+    A *pass* covers the segments that the log has at its beginning, so it ends however fast the log
+    grows. The first pass begins at a segment that depends on the time. Otherwise a process that
+    always ends before a pass is complete would check only the first segments.
 
     Attributes:
         segments_checked, bytes_read: totals since the creation of the object.
@@ -105,7 +135,8 @@ class Scrubber:
             bytes_s: the most bytes to read per second (4 KiB or more). Or a throttle, if several
                 scrubbers of one thread share a rate.
             pause_s: seconds between two passes.
-            on_finding: called once for each finding, in the thread that runs the scrubber.
+            on_finding: called for each finding, in the thread that runs the scrubber. It is called
+                again only if the file was written since, for example by a repair.
 
         Raises:
             ConfigError: a setting is out of its range.
@@ -121,13 +152,11 @@ class Scrubber:
         self._throttle = Throttle(bytes_s, clock, stop) if isinstance(bytes_s, int) else bytes_s
         self._pause_s = pause_s
         self._on_finding = on_finding
-        self._reported: set[Finding] = set()
+        self._reported: dict[str, _Reported] = {}
         self._clock = clock
-        self._next_index: Index | None = None
-        self._begun_at = Index(0)
-        """Where the first pass began. The segments before it are checked at the end of the pass."""
-        self._until: Index | None = None
-        """Where the first pass ends, once it has continued at the first segment."""
+        self._waiting: deque[Index] | None = None
+        """The first indexes of the segments that remain of the pass. None: between two passes."""
+        self._is_first_pass = True
         self.segments_checked = 0
         self.bytes_read = 0
 
@@ -158,124 +187,192 @@ class Scrubber:
         Raises:
             Stopped, Closed, LogFenced
         """
-        places = self._places()
-        # The last one is needed only to know the end of the one before it.
-        sealed = len(places) - 1
-        if sealed > 0 and self._next_index is None:
-            self._begun_at = places[self._clock.wall_ms() % sealed].first_index
-            self._next_index = self._begun_at
-        next_index = self._next_index or 0
-        at = next((at for at, each in enumerate(places) if each.first_index >= next_index), sealed)
-        if at >= sealed and self._begun_at:
-            self._until, self._begun_at, at = self._begun_at, Index(0), 0
-        is_round = self._until is not None and places[at].first_index >= self._until
-        if at >= sealed or is_round:
-            self._next_index, self._until = Index(0), None
+        if self._waiting is None:
+            self._waiting = deque()
+            failed = self._begin_pass(self._waiting)
+            if failed is not None:
+                return failed
+        if not self._waiting:
+            self._waiting = None
             return None
-        place, behind = places[at : at + 2]
-        self._next_index = Index(place.first_index + 1)
-        findings = self._damage_of(place, behind)
-        self.segments_checked += 1
-        if findings:
-            # A change by the log is no corruption. Corruption is still there the second time.
-            now = self._places()
-            if [each for each in now if each in (place, behind)] != [place, behind]:
-                return Checked(place.path)
-            again = self._damage_of(place, behind)
-            findings = [each for each in findings if each in again]
-            # The log may have deleted it during the second check.
-            if findings and place not in self._places():
-                return Checked(place.path)
-        for finding in findings:
-            self._report(finding)
-        return Checked(place.path, tuple(findings))
+        return self.check(self._waiting.popleft())
 
-    def _places(self) -> list[_Place]:
-        """The sealed segments, and the one after them."""
+    def check(self, index: Index) -> Checked:
+        """Check the segment that has batch ``index`` now, and report its damage.
+
+        Raises:
+            Stopped, Closed, LogFenced
+            OSError: there is no file descriptor.
+        """
+        self.segments_checked += 1
+        path = f"{self._log.directory}/{segment_name(index)}"
+        place = self._place_of(index)
+        suspected: list[Finding] = []
+        for _ in range(_MAX_ATTEMPTS):
+            if place is None:
+                return Checked(path, first_index=index)
+            path = place.path
+            findings = self._damage_of(place)
+            now = self._place_of(index) if findings != [] else place
+            if findings is None or now != place:
+                suspected = []
+            elif set(findings) <= set(suspected):
+                self._report(path, findings)
+                return Checked(path, tuple(findings), index)
+            else:
+                suspected = findings
+            place = now
+        return Checked(path, first_index=index, obstacle=f"{path} has changed during each check")
+
+    def _begin_pass(self, waiting: deque[Index]) -> Checked | None:
+        """Fill ``waiting``. Return a result only if the log cannot list its segments."""
+        places, error = self._places()
+        waiting.extend(place.first_index for place in places[:-1])
+        if self._is_first_pass and waiting:
+            waiting.rotate(-(self._clock.wall_ms() % len(waiting)))
+        waiting.extend(place.first_index for place in places[-1:])
+        self._is_first_pass = False
+        directory = self._log.directory
+        paths = {directory, *(place.path for place in places)}
+        self._reported = {path: each for path, each in self._reported.items() if path in paths}
+        if error is None:
+            self._reported.pop(directory, None)
+            return None
+        if not isinstance(error, Corrupt):
+            # For example a missing key, which says nothing about the data.
+            _log.error("scrub_failed", error=str(error))
+            return Checked(directory, obstacle=str(error))
+        findings = []
+        # Otherwise the check of that segment has the finding.
+        if error.file not in paths:
+            where = error.file, error.position, error.expected, error.got
+            findings.append(Finding(Severity.DAMAGE, Flaw.MISSING_SEGMENT, *where))
+        self._report(directory, findings)
+        return Checked(directory, tuple(findings), obstacle=error.damage)
+
+    def _place_of(self, index: Index) -> _Place | None:
+        """The segment that has batch ``index``, or would get it. None: it was deleted."""
+        places, _ = self._places()
+        number = bisect_right(places, index, key=lambda place: place.first_index)
+        return places[number - 1] if number else None
+
+    def _places(self) -> tuple[list[_Place], StorageError | None]:
+        """The segments that have a file, and the error if the log cannot list them."""
         try:
-            infos = self._log.segments()
-        except Corrupt as error:
-            # A header cannot be read, so the log cannot list its segments. Use the directory
-            # instead.
-            self._report(
-                Finding(
-                    Severity.DAMAGE,
-                    Flaw.HEADER,
-                    error.file,
-                    error.position,
-                    error.expected,
-                    error.got,
-                )
-            )
-            return self._places_by_name(parent_of(error.file))
+            return _up_to_active(self._log.segments()), None
         except (Closed, LogFenced):
             raise
         except StorageError as error:
-            self._report(
-                Finding(Severity.DAMAGE, Flaw.UNREADABLE, "", 0, "the segments", str(error))
-            )
-            return []
-        return _up_to_active(infos)
+            return self._places_by_name(), error
 
-    def _places_by_name(self, directory: str) -> list[_Place]:
+    def _places_by_name(self) -> list[_Place]:
+        directory = self._log.directory
         try:
             names = self._disk.list_directory(directory)
         except OSError:
             return []
-        firsts = first_indexes_of(names)
-        # Without the last one: during a roll, the one before it may not be sealed yet.
-        return [_Place(each, f"{directory}/{segment_name(each)}", 0) for each in firsts[:-1]]
+        # During a roll, the last one may have no header yet, and the one before may not be sealed.
+        firsts = first_indexes_of(names)[:-1]
+        return [
+            _Place(first, f"{directory}/{segment_name(first)}", 0, next_index)
+            for first, next_index in zip(firsts, [*firsts[1:], None], strict=False)
+        ]
 
-    def _damage_of(self, place: _Place, behind: _Place) -> list[Finding]:
-        """The damage of a segment, if the log has not changed or deleted it in the meantime."""
+    def _damage_of(self, place: _Place) -> list[Finding] | None:
+        """What looks like damage in a segment. None: a write may have caused that."""
+        is_active = place.next_index is None
+        bound = None
+        if place.next_index is not None:
+            behind = f"{self._log.directory}/{segment_name(place.next_index)}"
+            bound = begin_of(self._disk, SegmentFile(place.next_index, behind, behind))
         source = SegmentFile(place.first_index, place.path, place.path)
-        bound = begin_of(self._disk, SegmentFile(behind.first_index, behind.path, behind.path))
-        task = Task(source, None, bound, is_last=False, with_records=False)
+        task = Task(source, None, bound, is_last=is_active, is_open=is_active, with_records=False)
         try:
             examined = examine(self._disk, task, self._spend)
+            findings = _findings_of(place, examined)
+            if findings and is_active and self._may_be_truncated(examined):
+                return None
+            return findings
         except FileNotFoundError:
+            if is_active:
+                return None  # the log puts its open file back, or is fenced
             flaw = Flaw.MISSING_SEGMENT
             return [Finding(Severity.DAMAGE, flaw, place.path, 0, "a segment", "no such file")]
         except OSError as error:
+            if lacks_descriptor(error):
+                raise
             found = f"an error: {error.strerror}"
             return [Finding(Severity.DAMAGE, Flaw.UNREADABLE, place.path, 0, "a segment", found)]
-        # An index is never synced, so any power failure may tear it. Its next reader rebuilds it.
-        findings = [
-            each
-            for each in examined.findings
-            if each.severity != Severity.NOTE and each.flaw != Flaw.INDEX
-        ]
-        if not examined.survey.holes and examined.after.index != behind.first_index:
-            findings.append(
-                Finding(
-                    Severity.DAMAGE,
-                    Flaw.MISSING_SEGMENT,
-                    place.path,
-                    examined.end,
-                    f"batches up to {behind.first_index}",
-                    f"an end before batch {examined.after.index}",
-                    Span(examined.after.index, behind.first_index),
-                )
-            )
-        return findings
+
+    def _may_be_truncated(self, examined: Examined) -> bool:
+        """Whether a truncation of the active segment can explain a finding.
+
+        A truncation lowers the mark before it removes a batch, and removes no committed one.
+        """
+        mark = examined.mark
+        if mark is None:
+            return False
+        holes = examined.survey.holes
+        is_committed = all(hole.before.index <= mark.commit_floor for hole in holes)
+        if is_committed and not examined.is_mark_wrong:
+            return False
+        return self._mark_of(examined.source.path) != mark
+
+    def _mark_of(self, path: str) -> Mark | None:
+        file = self._disk.open_readonly(path)
+        try:
+            return MarkPages().load(SafeReader(file, lambda size_bytes: None))
+        finally:
+            file.close()
 
     def _spend(self, size_bytes: int) -> None:
         self.bytes_read += size_bytes
         self._throttle.spend(size_bytes)
 
-    def _report(self, finding: Finding) -> None:
-        if finding in self._reported:
+    def _report(self, path: str, findings: Sequence[Finding]) -> None:
+        """Pass on those of all present ``findings`` of a file that are new."""
+        before = self._reported.pop(path, None)
+        if not findings:
             return
-        if len(self._reported) >= MAX_REPORTED:
-            self._reported.clear()
-        self._reported.add(finding)
-        self._on_finding(finding)
+        stamp: Sequence[int] = ()
+        if path != self._log.directory:
+            with suppress(OSError):
+                stamp = self._disk.file_stamps([path])
+        self._reported[path] = _Reported(stamp, frozenset(findings))
+        known = before.findings if before is not None and before.stamp == stamp else frozenset()
+        for finding in findings:
+            if finding not in known:
+                self._on_finding(finding)
+
+
+def _findings_of(place: _Place, examined: Examined) -> list[Finding]:
+    # An index is never synced, so any power failure may tear it. Its next reader rebuilds it.
+    findings = [
+        each
+        for each in examined.findings
+        if each.severity != Severity.NOTE and each.flaw != Flaw.INDEX
+    ]
+    if not examined.survey.holes and place.next_index not in (None, examined.after.index):
+        findings.append(
+            Finding(
+                Severity.DAMAGE,
+                Flaw.MISSING_SEGMENT,
+                place.path,
+                examined.end,
+                f"batches up to {place.next_index}",
+                f"an end before batch {examined.after.index}",
+                Span(examined.after.index, place.next_index),
+            )
+        )
+    return findings
 
 
 def _up_to_active(infos: Sequence[SegmentInfo]) -> list[_Place]:
+    """The segments after the first active one wait for a flush, and may have no file yet."""
     places = []
     for info in infos:
-        places.append(_Place(info.first_index, info.path, info.generation))
+        next_index = None if info.is_active else info.next_index
+        places.append(_Place(info.first_index, info.path, info.generation, next_index))
         if info.is_active:
             break
     return places

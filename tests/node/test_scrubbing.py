@@ -19,9 +19,10 @@ from quorumlog.log.segments.segment import DATA_START
 from quorumlog.node import scrubbing as scrubbing_module
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
-from quorumlog.node.scrubbing import Scrubbing
+from quorumlog.node.scrubbing import Pace, Scrubbing
 from quorumlog.ports import File
-from quorumlog.types import RaftGroupId
+from quorumlog.runtime.idleness import Idleness
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock, append
 from support.events import logged
@@ -229,3 +230,112 @@ async def test_on_damage_is_called_for_lost_data(bench: Bench) -> None:
     assert group == 2
     assert error.file == bench.path(2, 3)
     assert heard.empty()
+
+
+async def test_on_damage_is_called_for_every_place_of_a_segment(bench: Bench) -> None:
+    info = bench.logs[RaftGroupId(2)].segments()[0]
+    bench.disk.flip_bit(info.path, DATA_START + 90, 3)
+    bench.disk.flip_bit(info.path, info.size_bytes - 5, 3)
+    heard: list[Corrupt] = []
+    watch = Watch(bench, on_damage=lambda group, error: heard.append(error))
+    assert await watch.passes_until(0) == [1, 3]
+    await watch.scrubbing.close()
+    assert [error.file for error in heard] == [info.path] * 2
+    assert DATA_START == heard[0].position < heard[1].position
+
+
+class Watch(Idleness):
+    """Lets the scrubber look for due logs only when the test has set the time."""
+
+    def __init__(self, bench: Bench, **arguments: Any) -> None:
+        super().__init__()
+        self._bench = bench
+        self._verified: list[int] = []
+        self._rests: asyncio.Queue[asyncio.Event] = asyncio.Queue()
+        self._rest: asyncio.Event | None = None
+        self.scrubbing = Scrubbing(
+            lambda: bench.logs,
+            bench.disk,
+            bench.clock,
+            FAST,
+            idleness=self,
+            on_verified=lambda log: self._verified.append(int(log.directory)),
+            **arguments,
+        )
+
+    async def routine_sleep(self, delay_s: float) -> None:
+        rest = asyncio.Event()
+        self._rests.put_nowait(rest)
+        await rest.wait()
+
+    async def passes_until(self, now_s: float) -> list[int]:
+        """The groups that are verified when the clock moves to ``now_s``."""
+        self._bench.clock.now_s = now_s
+        if self._rest is not None:
+            self._rest.set()
+        self._rest = await asyncio.wait_for(self._rests.get(), TIMEOUT_S)
+        verified, self._verified = self._verified, []
+        return sorted(verified)
+
+
+def add_record(log: Log) -> None:
+    append(log, 1, values=[b"x"])
+    log.flush()
+
+
+async def test_a_young_log_is_checked_soon_after_it_changes() -> None:
+    bench = Bench(groups=0)
+    for number in range(4):
+        bench.logs[RaftGroupId(number)] = Log.open(bench.disk, f"{number}", _SMALL, bench.clock)
+    watch = Watch(bench)
+    assert await watch.passes_until(0) == [METADATA_GROUP]
+    add_record(bench.logs[RaftGroupId(1)])
+    add_record(bench.logs[METADATA_GROUP])
+    assert await watch.passes_until(1) == [1]
+    assert await watch.passes_until(60) == [METADATA_GROUP, 2, 3]
+    assert await watch.passes_until(1000) == []
+    add_record(bench.logs[RaftGroupId(2)])
+    assert await watch.passes_until(1001) == [2]
+    # The pause has doubled.
+    add_record(bench.logs[RaftGroupId(2)])
+    assert await watch.passes_until(1120) == []
+    assert await watch.passes_until(1121) == [2]
+    assert await watch.passes_until(3660) == [METADATA_GROUP, 1, 3]
+    await watch.scrubbing.close()
+
+
+async def test_a_damaged_log_is_verified_soon_after_its_repair() -> None:
+    bench = Bench(groups=1)
+    watch = Watch(bench)
+    for hour in range(8):
+        assert await watch.passes_until(hour * 3600) == [1]
+    bench.disk.flip_bit(bench.path(1, -1), DATA_START + 90, 3)
+    assert await watch.passes_until(8 * 3600) == []
+    bench.disk.flip_bit(bench.path(1, -1), DATA_START + 90, 3)
+    assert await watch.passes_until(8 * 3600 + 60) == [1]
+    await watch.scrubbing.close()
+
+
+def test_slow_work_counts_for_the_rate_although_it_reads_little() -> None:
+    clock = FixedClock()
+
+    def work() -> None:
+        clock.now_s += 1.0
+
+    Pace(4 * MIB, clock, MovingStop(clock)).run(work)
+    assert clock.now_s == pytest.approx(21.0)
+
+
+async def test_records_that_were_only_in_the_journal_are_checked_soon() -> None:
+    bench = Bench(groups=0)
+    log = bench.logs[RaftGroupId(1)] = Log.open(bench.disk, "1", _SMALL, bench.clock)
+    add_record(log)
+    append(log, 1, values=[b"x"])
+    assert log.deferral.begin(MIB, MIB)
+    log.deferral.confirm()
+    watch = Watch(bench)
+    assert await watch.passes_until(0) == [1]
+    log.flush()
+    assert await watch.passes_until(60) == [1]
+    assert await watch.passes_until(1000) == []
+    await watch.scrubbing.close()

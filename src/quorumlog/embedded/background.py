@@ -198,7 +198,7 @@ class MaintenanceThread:
 
 
 class ScrubThread:
-    """Checks the sealed segments for corruption until the log is closed or fenced.
+    """Checks the segments for corruption until the log is closed or fenced.
 
     Attributes:
         findings: the newest ``MAX_FINDINGS`` findings, oldest first. Any thread may read them.
@@ -220,7 +220,8 @@ class ScrubThread:
 
     def _found(self, finding: "Finding") -> None:
         # A new tuple, because other threads may be reading the old one.
-        self.findings = (*self.findings, finding)[-MAX_FINDINGS:]
+        others = (each for each in self.findings if each != finding)
+        self.findings = (*others, finding)[-MAX_FINDINGS:]
         self._log_finding(finding)
 
 

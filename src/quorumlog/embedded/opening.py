@@ -81,7 +81,7 @@ def open(
         compaction: removes records that a newer record of the same key supersedes. None: keep them.
         housekeeping_interval_s: how often a thread applies retention and compaction, in seconds
             (0.01 to 86,400). ``housekeep`` applies them at once.
-        scrub_bytes_s: a thread reads the sealed segments at this rate, in bytes per second (4096 or
+        scrub_bytes_s: a thread reads the synced records at this rate, in bytes per second (4096 or
             more), to find corruption, see ``scrub_findings``. None: only reads find corruption.
         keys: encryption keys, or the path of their file. Needs ``quorumlog[encryption]``.
         key_index: keep an index of the keys: see :meth:`EmbeddedLog.append_keyed`,

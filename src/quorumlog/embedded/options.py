@@ -39,7 +39,7 @@ class Options:
         compaction: keeps the newest record of each key. None: keep all records.
         housekeeping_interval_s: seconds between two runs of retention and compaction (0.01 to
             86,400). A background thread runs them, and exists only if one of the two is set.
-        scrub_bytes_s: rate at which sealed segments are checked for corruption, in bytes per second
+        scrub_bytes_s: rate at which synced records are checked for corruption, in bytes per second
             (4096 or more). None: they are not checked.
     """
 

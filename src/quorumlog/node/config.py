@@ -115,8 +115,8 @@ class NodeConfig:
     """File with the keys that encrypt this node's logs: see docs/operations/encryption.md. Empty:
     they are not encrypted. Each node may have its own keys."""
     scrub_bytes_s: int = 4 * 1024 * 1024
-    """Rate at which sealed segments are checked for corruption, in bytes per second over all
-    partitions. 4 KiB to 1 GiB. 0: never."""
+    """Rate at which the logs are checked for corruption in the background, in bytes per second over
+    all partitions. 4 KiB to 1 GiB. 0: never."""
     compaction_bytes_s: int = 16 * 1024 * 1024
     """Rate at which compaction reads and writes, in bytes per second over all partitions. The
     default takes about a quarter of a core while it runs. 4 KiB to 1 GiB."""

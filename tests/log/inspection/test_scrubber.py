@@ -1,12 +1,15 @@
 """The scrubber finds corruption in cold segments at its rate, and reports no change as
 corruption."""
 
+import errno
 from collections.abc import Callable
 from random import Random
+from typing import Any
 
 import pytest
 
 from quorumlog.errors import ConfigError
+from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import examine
 from quorumlog.log.inspection.examined import Examined, Progress, Task
@@ -78,12 +81,10 @@ def setting() -> Setting:
     return Setting()
 
 
-def test_a_pass_checks_all_sealed_segments_and_not_the_active_one(
-    setting: Setting,
-) -> None:
+def test_a_pass_checks_all_segments(setting: Setting) -> None:
     assert len(setting.paths) > 3
-    assert setting.round() == setting.paths[:-1]
-    assert setting.round() == setting.paths[:-1]
+    assert setting.round() == setting.paths
+    assert setting.round() == setting.paths
     assert setting.found == []
 
 
@@ -138,7 +139,7 @@ def test_the_pause_after_a_pass_ends_when_the_scrubber_is_stopped(setting: Setti
 
     setting.stop.on_wait = stop_at_pause
     setting.scrubber.run()
-    assert setting.scrubber.segments_checked == len(setting.paths) - 1
+    assert setting.scrubber.segments_checked == len(setting.paths)
     setting.stop.is_stopped = True
     with pytest.raises(Stopped):
         setting.scrubber.check_next()
@@ -152,8 +153,8 @@ def test_the_first_pass_begins_at_a_segment_that_depends_on_the_time(
     monkeypatch.setattr(setting.clock, "wall_ms", lambda: now_ms)
     sealed = setting.paths[:-1]
     begin = now_ms % len(sealed)
-    assert setting.round() == sealed[begin:] + sealed[:begin]
-    assert setting.round() == sealed
+    assert setting.round() == sealed[begin:] + sealed[:begin] + setting.paths[-1:]
+    assert setting.round() == setting.paths
 
 
 def test_an_error_is_logged_and_the_other_segments_are_checked(
@@ -177,7 +178,7 @@ def test_an_error_is_logged_and_the_other_segments_are_checked(
     with logged("scrub_failed") as events:
         setting.scrubber.run()
         assert events.get_nowait()["level"] == "error"
-    assert looked_at == setting.paths[:-1]
+    assert looked_at == setting.paths
 
 
 def test_segments_that_are_deleted_during_a_check_are_not_corrupt() -> None:
@@ -193,7 +194,7 @@ def test_segments_that_are_deleted_during_a_check_are_not_corrupt() -> None:
     setting.stop.on_wait = delete
     paths = setting.round()
     assert setting.found == []
-    assert paths[-1] == setting.paths[-2]
+    assert paths[-1] == setting.paths[-1]
     assert not setting.disk.exists(setting.paths[0])
 
 
@@ -227,6 +228,7 @@ def test_a_segment_that_changes_during_a_check_is_checked_again(setting: Setting
 def test_appends_and_rolls_continue_during_a_check(setting: Setting) -> None:
     left = iter(range(20))
     setting.stop.on_wait = lambda: _append(setting.log) if next(left, None) is not None else None
+    assert setting.round() == setting.paths
     assert len(setting.round()) > len(setting.paths)
     assert setting.found == []
     assert len(content(setting.log)) > 40
@@ -269,3 +271,121 @@ def test_the_indexes_that_a_power_failure_tears_are_no_findings(setting: Setting
         pass
     assert scrubber.segments_checked > 2
     assert setting.found == []
+
+
+class Quiet(Setting):
+    """A log whose only segment is the active one, with 3 committed and 3 uncommitted batches."""
+
+    def __init__(self) -> None:
+        self.disk = SimDisk(Random(1))
+        self.clock = FixedClock()
+        self.log = Log.open(self.disk, DIRECTORY, LogConfig(), self.clock)
+        append(self.log, 6, values=[b"x" * 200])
+        self.log.advance_commit_floor(3)
+        self.log.flush()
+        self.path = self.log.segments()[0].path
+        self.batch_bytes = (self.log.segments()[0].size_bytes - DATA_START) // 6
+        self.stop = Stop(self.clock)
+        self.found = []
+        self.scrubber = Scrubber(
+            self.log, self.disk, self.clock, self.stop, bytes_s=4096, on_finding=self.found.append
+        )
+
+    def flip(self, offset: int) -> None:
+        self.disk.flip_bit(self.path, DATA_START + offset * self.batch_bytes + 90, 3)
+
+
+def test_every_damaged_place_of_the_active_segment_is_reported() -> None:
+    quiet = Quiet()
+    for offset in (0, 2, 5):
+        quiet.flip(offset)
+    quiet.round()
+    assert [each.offsets for each in quiet.found] == [Span(0, 1), Span(2, 3), Span(5, 6)]
+
+
+def test_corruption_of_the_active_segment_is_found_while_batches_are_appended() -> None:
+    quiet = Quiet()
+    quiet.flip(1)
+    quiet.stop.on_wait = lambda: _append(quiet.log)
+    quiet.round()
+    assert [each.offsets for each in quiet.found] == [Span(1, 2)]
+
+
+@pytest.mark.parametrize("is_seen_intact", [True, False])
+def test_a_place_that_is_repaired_and_damaged_again_is_reported_again(is_seen_intact: bool) -> None:
+    quiet = Quiet()
+    intact = quiet.disk.content(quiet.path)
+    quiet.flip(1)
+    quiet.round()
+    file = quiet.disk.open(quiet.path)
+    file.write_at(0, [intact])
+    file.sync()
+    file.close()
+    if is_seen_intact:
+        quiet.round()
+    quiet.flip(1)
+    quiet.round()
+    assert [each.offsets for each in quiet.found] == [Span(1, 2)] * 2
+
+
+def test_a_truncation_during_each_check_causes_no_finding(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each check reads the same mark, and then misses the same batches."""
+    quiet = Quiet()
+
+    def truncate_after_the_mark(*arguments: Any) -> None:
+        quiet.log.truncate(4)
+        quiet.log.flush()
+
+    def refill_and_examine(disk: SimDisk, task: Task, progress: Progress) -> Examined:
+        append(quiet.log, 7 - quiet.log.next_index, values=[b"x" * 200])
+        quiet.log.flush()
+        examined = examine(disk, task, progress)
+        assert examined.findings
+        return examined
+
+    monkeypatch.setattr("quorumlog.log.inspection.examine.load_index", truncate_after_the_mark)
+    monkeypatch.setattr("quorumlog.log.inspection.scrubber.examine", refill_and_examine)
+    checked = quiet.scrubber.check_next()
+    assert quiet.found == []
+    assert "has changed during each check" in checked.obstacle
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_change_of_the_log_between_two_reads_causes_a_finding(seed: int) -> None:
+    rng, setting = Random(seed), Setting(bytes_s=4096)
+    log = setting.log
+
+    def change() -> None:
+        choice = rng.random()
+        if choice < 0.4:
+            append(log, rng.randint(1, 6), values=[b"x" * rng.choice([200, 400])])
+        elif choice < 0.7:
+            log.truncate(rng.randint(log.commit_floor + 1, log.next_index))
+        elif choice < 0.8:
+            log.roll()
+        elif choice < 0.9:
+            log.advance_commit_floor(rng.randint(log.commit_floor, log.last_index))
+        else:
+            log.advance_start(log.committed_offset())
+            log.flush()
+            log.remove_deleted()
+        if rng.random() < 0.7:
+            log.flush()
+
+    setting.stop.on_wait = change
+    for _ in range(20):
+        setting.round()
+    assert setting.scrubber.segments_checked >= 20
+    assert setting.found == []
+
+
+def test_a_lack_of_file_descriptors_is_no_finding(monkeypatch: pytest.MonkeyPatch) -> None:
+    quiet = Quiet()
+
+    def refuse(path: str) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(quiet.disk, "open_readonly", refuse)
+    with pytest.raises(OSError, match="Too many"):
+        quiet.scrubber.check_next()
+    assert quiet.found == []
