@@ -226,7 +226,7 @@ if TYPE_CHECKING:
     from quorumlog.replicated.replicated import Replicated
     from quorumlog.types import KeyState
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 sys.meta_path.append(MovedModules())
 # Now, because the first `connect` may be in a function of `atexit`, which cannot register another.

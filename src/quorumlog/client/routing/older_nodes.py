@@ -66,7 +66,7 @@ _RELEASED_CALLS: Final = {
     ((0, 5), TABLES_SERVICE): "AbortTransaction ListTransactions",
 }
 """The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
-_NEXT_RELEASE: Final = (0, 7)
+_NEXT_RELEASE: Final = (0, 8)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
