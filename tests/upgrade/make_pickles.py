@@ -1,6 +1,6 @@
 """Pickles a sample of each public class, with the code of a release.
 
-PYTHONPATH=../release/src:tests python -m upgrade.make_pickles >tests/upgrade/pickles-0.6.json
+PYTHONPATH=../release/src:tests python -m upgrade.make_pickles >tests/upgrade/pickles-0.7.json
 
 The arguments of dataclasses, named tuples and errors follow from their annotations, so only other
 classes need an entry here. The file also has the attributes of each sample by name, with which

@@ -1,6 +1,6 @@
 """Lists the public API: Python names and arguments, commands, gRPC calls and HTTP routes.
 
-PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.6.json
+PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.7.json
 
 It runs with every release, so it leaves out what a release does not have. The file also gets the
 parts of ``served_surface.py``.
@@ -284,7 +284,7 @@ def _json_members(path: str, schema: Any) -> Iterator[tuple[str, Any]]:
 
 
 if __name__ == "__main__":
-    found = surface()
+    found = surface() | {"overloads": overloads()}
     if not quorumlog.__version__.startswith("0.1."):
         from upgrade.served_surface import served_surface
 

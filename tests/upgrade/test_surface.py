@@ -26,8 +26,6 @@ _INTERNAL = {"Producer.reported"}
 """Only other parts of the client called it. Release 0.2 does not have it."""
 _RECORDED_BY_MISTAKE = {"Lock", "Lock.release"}
 """The file lock of ``ports.py``, which no call returns. It was taken for ``coordination.Lock``."""
-_NO_LONGER_KEYWORD_ONLY = {("getmany", "max_records")}
-"""Members of groups have always taken it by position, and all consumers have one signature."""
 
 
 @pytest.fixture(scope="module")
@@ -86,7 +84,7 @@ def test_the_comparison_notices_each_kind_of_change(changed, expected):
 @pytest.mark.parametrize("release", _RELEASED)
 def test_python_names_and_arguments_of_the_release_are_unchanged(release, present):
     released, now = _RELEASED[release]["python"], present["python"]
-    forms = overloads()
+    released_forms, forms = _RELEASED[release].get("overloads", {}), overloads()
     # A class that calls return may have been exported or renamed since.
     renamed = {"quorumlog.Async": "", "quorumlog.": "", "MaintenanceReport": "HousekeepingReport"}
     for new, old in renamed.items():
@@ -98,9 +96,8 @@ def test_python_names_and_arguments_of_the_release_are_unchanged(release, presen
         f"{name}: {argument} {problem}"
         for name, parameters in released.items()
         if parameters is not None and now.get(name) is not None
-        for problem, argument in fewest_breaks(parameters, forms.get(name, [now[name]]), release)
-        if (name.rpartition(".")[2], argument) not in _NO_LONGER_KEYWORD_ONLY
-        or problem != "must be keyword-only"
+        for form in released_forms.get(name, [parameters])
+        for problem, argument in fewest_breaks(form, forms.get(name, [now[name]]), release)
         if problem != "has moved" or argument not in moved.get(name, ())
     ]
     assert found == []
