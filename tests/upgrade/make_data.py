@@ -1,9 +1,9 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release 824d1d23
+    git worktree add ../release 67d5dfed
     cp tests/upgrade/*.py ../release/tests/upgrade
     PYTHONPATH=$PWD/../release/src:$PWD/../release:$PWD/../release/tests \\
-        python -P -m upgrade.make_data tests/upgrade/data-0.6.tar.xz
+        python -P -m upgrade.make_data tests/upgrade/data-0.7.tar.xz
 
 So the examples and ``tests/support`` are those of the release too, because the present ones need
 the present package.
@@ -130,6 +130,12 @@ async def main(target: Path) -> None:
             from upgrade.make_losses import write_losses
 
             await asyncio.to_thread(write_losses, root / "losses")
+        if release >= (0, 7):
+            from upgrade.make_groups import write_groups
+            from upgrade.make_indexes import write_indexes
+
+            await asyncio.to_thread(write_indexes, root / "indexes")
+            await asyncio.to_thread(write_groups, root / "groups")
         archive(root, target)
 
 
