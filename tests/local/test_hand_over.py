@@ -18,7 +18,14 @@ from quorumlog.protocol.shared_directory import signature
 from quorumlog.protocol.surroundings import CLOUD_LIBRARY, WORST, Surroundings, Terms
 from support.shared_directories import is_served, program_on, released_afterwards
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, environment_of
+from upgrade.release import (
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    RELEASE_0_7,
+    environment_of,
+)
 
 pytestmark = pytest.mark.cluster
 
@@ -253,7 +260,13 @@ def test_programs_of_release_0_3_and_of_this_one_share_one_node(path, first):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("release", "commit"), [("0.4.0", RELEASE_0_4), ("0.5.0", RELEASE_0_5), ("0.6.0", RELEASE_0_6)]
+    ("release", "commit"),
+    [
+        ("0.4.0", RELEASE_0_4),
+        ("0.5.0", RELEASE_0_5),
+        ("0.6.0", RELEASE_0_6),
+        ("0.7.0", RELEASE_0_7),
+    ],
 )
 def test_a_node_of_an_earlier_release_hands_over_to_this_one(path, release, commit):
     version = "client.cluster_status().nodes[0].version"

@@ -18,7 +18,7 @@ import pytest
 
 from support import changes, risks
 
-IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]6")
+IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]7")
 """Upgrades from the last release do not take turns."""
 
 _WEIGHTS = pytest.StashKey[dict[str, Fraction]]()

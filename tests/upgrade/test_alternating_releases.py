@@ -23,6 +23,7 @@ from upgrade.release import (
     RELEASE_0_4,
     RELEASE_0_5,
     RELEASE_0_6,
+    RELEASE_0_7,
     source_of,
 )
 
@@ -61,7 +62,8 @@ class EarlierRelease:
         pytest.param(RELEASE_0_3, id="0.3", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_4, id="0.4", marks=pytest.mark.slow),
         pytest.param(RELEASE_0_5, id="0.5", marks=pytest.mark.slow),
-        pytest.param(RELEASE_0_6, id="0.6"),
+        pytest.param(RELEASE_0_6, id="0.6", marks=pytest.mark.slow),
+        pytest.param(RELEASE_0_7, id="0.7"),
     ]
 )
 def earlier(request: pytest.FixtureRequest) -> Iterator[EarlierRelease]:

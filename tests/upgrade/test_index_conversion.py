@@ -22,8 +22,7 @@ from upgrade.release import RELEASE_0_6, environment_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
-# Tests with "0.6" in their ids run at every commit, for which the cluster takes too long.
-each_kind = pytest.mark.parametrize("kind", LIVES, ids=["bare-0.6", "directory-0.6", "three_nodes"])
+each_kind = pytest.mark.parametrize("kind", LIVES, ids=["bare", "directory", "three_nodes"])
 
 
 @pytest.fixture(autouse=True)

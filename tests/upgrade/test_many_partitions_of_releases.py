@@ -6,7 +6,14 @@ import sys
 
 import pytest
 
-from upgrade.release import RELEASE_0_1, RELEASE_0_3, RELEASE_0_5, RELEASE_0_6, environment_of
+from upgrade.release import (
+    RELEASE_0_1,
+    RELEASE_0_3,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    RELEASE_0_7,
+    environment_of,
+)
 from upgrade.test_older_nodes import running
 
 pytestmark = pytest.mark.slow
@@ -50,9 +57,11 @@ with Client(sys.argv[1]) as client:
         pytest.param(None, RELEASE_0_3, id="node-0.3"),
         pytest.param(None, RELEASE_0_5, id="node-0.5"),
         pytest.param(None, RELEASE_0_6, id="node-0.6"),
+        pytest.param(None, RELEASE_0_7, id="node-0.7"),
         pytest.param(RELEASE_0_3, None, id="client-0.3"),
         pytest.param(RELEASE_0_5, None, id="client-0.5"),
         pytest.param(RELEASE_0_6, None, id="client-0.6"),
+        pytest.param(RELEASE_0_7, None, id="client-0.7"),
     ],
 )
 def test_a_client_produces_follows_and_replays_many_partitions(tmp_path, client, node):

@@ -21,8 +21,11 @@ from upgrade.release import extract_data
 @pytest.fixture(
     params=[
         "0.1",
-        *(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2", "0.3", "0.4", "0.5")),
-        "0.6",
+        *(
+            pytest.param(each, marks=pytest.mark.slow)
+            for each in ("0.2", "0.3", "0.4", "0.5", "0.6")
+        ),
+        "0.7",
     ]
 )
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:

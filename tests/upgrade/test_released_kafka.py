@@ -39,7 +39,8 @@ pytestmark = pytest.mark.long
     params=[
         pytest.param("0.4", marks=pytest.mark.slow),
         pytest.param("0.5", marks=pytest.mark.slow),
-        "0.6",
+        pytest.param("0.6", marks=pytest.mark.slow),
+        "0.7",
     ]
 )
 def release(request):

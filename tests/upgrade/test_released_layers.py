@@ -26,7 +26,8 @@ from upgrade.release import extract_data
         pytest.param("0.3", marks=pytest.mark.slow),
         pytest.param("0.4", marks=pytest.mark.slow),
         pytest.param("0.5", marks=pytest.mark.slow),
-        "0.6",
+        pytest.param("0.6", marks=pytest.mark.slow),
+        "0.7",
     ]
 )
 def data(request, tmp_path):

@@ -1,6 +1,6 @@
 """This release keeps the loss guards and the lost offsets that release 0.6 added.
 
-``make_losses.py`` has written them with the code of that release.
+``make_losses.py`` has written them with the code of that release, and of each later one.
 """
 
 import json
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 LOSS_MARK = b"\0lost 1"
 
 
-@pytest.fixture(params=["0.6"])
+@pytest.fixture(params=[pytest.param("0.6", marks=pytest.mark.slow), "0.7"])
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "losses"

@@ -29,7 +29,13 @@ from upgrade.transactional_producer import Producer
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=[pytest.param("0.5", marks=pytest.mark.slow), "0.6"])
+@pytest.fixture(
+    params=[
+        pytest.param("0.5", marks=pytest.mark.slow),
+        pytest.param("0.6", marks=pytest.mark.slow),
+        "0.7",
+    ]
+)
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "recovery"

@@ -36,7 +36,8 @@ _PYTHON_OF_THE_ARCHIVE = "cpython-311"
         pytest.param("0.3", marks=pytest.mark.slow),
         pytest.param("0.4", marks=pytest.mark.slow),
         pytest.param("0.5", marks=pytest.mark.slow),
-        "0.6",
+        pytest.param("0.6", marks=pytest.mark.slow),
+        "0.7",
     ]
 )
 def release(request):

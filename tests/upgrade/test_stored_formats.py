@@ -35,19 +35,22 @@ from upgrade.release import (
     RELEASE_0_4,
     RELEASE_0_5,
     RELEASE_0_6,
+    RELEASE_0_7,
     RELEASES,
     source_of,
 )
 
-IGNORED_BY_RELEASE_0_6 = {"key finished/", "key letter-topic/", "key letters/", "key redriven/"}
+IGNORED_BY_RELEASE_0_7: set[str] = set()
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""
 
+NEEDS_LEVEL_0_8: set[str] = set()
+"""All else that release 0.7 does not know. That level does not exist yet."""
+
+IGNORED_BY_RELEASE_0_6 = {"key finished/", "key letter-topic/", "key letters/", "key redriven/"}
+
 DERIVED_FILES = {r'magic b"QLR\x01"', r'magic b"QLX\x01"'}
 """Release 0.6 never opens these, and they count only for the batches that they were made from."""
-
-NEEDS_LEVEL_0_7: set[str] = set()
-"""All else that release 0.6 does not know. That level does not exist yet."""
 
 IGNORED_BY_RELEASE_0_5 = {"loss checkpoint"}  # tests/node/repair/test_lost_events.py
 
@@ -99,15 +102,16 @@ def names_of(commit):
 
 
 def test_everything_that_an_earlier_release_does_not_know_is_listed():
-    of_0_2, of_0_3, of_0_4, of_0_5, of_0_6 = map(
-        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
+    of_0_2, of_0_3, of_0_4, of_0_5, of_0_6, of_0_7 = map(
+        names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7)
     )
     present = set(stored_formats.names())
-    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= of_0_6 <= present
+    assert of_0_2 <= of_0_3 <= of_0_4 <= of_0_5 <= of_0_6 <= of_0_7 <= present
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
     assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
     assert of_0_5 - of_0_4 == IGNORED_BY_RELEASE_0_4
     assert of_0_6 - of_0_5 == IGNORED_BY_RELEASE_0_5
+    assert of_0_7 - of_0_6 == IGNORED_BY_RELEASE_0_6
 
 
 def versions_in(package: Path) -> Counter[str]:
@@ -127,15 +131,16 @@ def versions_in(package: Path) -> Counter[str]:
 
 
 def test_a_feature_level_guards_every_new_format():
-    of_0_4, of_0_5, of_0_6 = (
+    of_0_4, of_0_5, of_0_6, of_0_7 = (
         versions_in(source_of(each) / "quorumlog")
-        for each in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6)
+        for each in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7)
     )
     # The search finds the commit file and the backups that release 0.5 has added without a level.
     assert {'magic b"QLK"', "FORMAT 3"} <= set(of_0_5 - of_0_4)
-    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_6) - DERIVED_FILES
-    new_names = set(stored_formats.names()) - names_of(RELEASE_0_6)
-    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_6) == NEEDS_LEVEL_0_7
+    assert set(of_0_7 - of_0_6) == DERIVED_FILES
+    new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_7)
+    new_names = set(stored_formats.names()) - names_of(RELEASE_0_7)
+    assert new_versions | (new_names - IGNORED_BY_RELEASE_0_7) == NEEDS_LEVEL_0_8
 
 
 def random_command(rng, state):
