@@ -20,12 +20,15 @@ from quorumlog.replication.core import (
 from sim.mutant import Edit, Mutant, find_failing_seed
 from sim.mutants import MUTANTS
 from sim.raft.conditions import (
+    draw_abstaining_conditions,
     draw_conditions,
     draw_diverging_conditions,
+    draw_former_end_conditions,
     draw_lease_conditions,
     draw_slow_disk_conditions,
 )
 from sim.raft.lockstep import Lockstep
+from sim.raft.member import RaftMember
 from sim.raft.script import replay
 
 SEEDS = 60
@@ -143,6 +146,70 @@ BUGS_FOR_SCRIPTS = [
 ]
 """Bugs that break no guarantee by themselves, or only in conditions that are too rare for random
 groups."""
+
+BUGS_OF_FORMER_ENDS = [
+    Mutant(
+        "a full vote without a known end",
+        raft.RaftCore,
+        "_reaches_former_end",
+        Edit("former_end is not None and", "former_end is None or"),
+        within=SEEDS,
+        first_seed=80,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "a full vote ignores the former end",
+        raft.RaftCore,
+        "_reaches_former_end",
+        Edit(" and (request.last_term, request.last_index) >= former_end", ""),
+        within=SEEDS,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "a full vote compares only the index of the former end",
+        raft.RaftCore,
+        "_reaches_former_end",
+        Edit(
+            "(request.last_term, request.last_index) >= former_end",
+            "request.last_index >= former_end[1]",
+        ),
+        within=SEEDS,
+        first_seed=80,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "a full vote compares only the term of the former end",
+        raft.RaftCore,
+        "_reaches_former_end",
+        Edit(
+            "(request.last_term, request.last_index) >= former_end",
+            "request.last_term >= former_end[0]",
+        ),
+        within=SEEDS,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "a full vote ignores the new log",
+        raft.RaftCore,
+        "_receive_vote_request",
+        Edit(
+            "is_up_to_date and self._reaches_former_end(request)",
+            "self._reaches_former_end(request)",
+        ),
+        within=SEEDS,
+        first_seed=80,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "a known end gives only a weak vote",
+        raft.RaftCore,
+        "__init__",
+        Edit("self._former_end = former_end", "self._former_end = None"),
+        within=SEEDS,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+]
+"""Few random groups meet the conditions of these, so the scripts have to find them too."""
 
 BUGS_FOR_RANDOM_GROUPS = [
     Mutant(
@@ -399,6 +466,55 @@ BUGS_FOR_RANDOM_GROUPS = [
         Edit("while inflight and inflight[0][0] <= match_index", "while False"),
         within=SEEDS,
     ),
+    *BUGS_OF_FORMER_ENDS,
+    Mutant(
+        "a second loss replaces the former end",
+        RaftMember,
+        "lose_log",
+        Edit("if end is not None and self.recovering:", "if False:"),
+        within=SEEDS,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "weak votes count in full",
+        quorum,
+        "_elects",
+        Edit(" and 2 * granted >= voter_count", ""),
+        within=SEEDS,
+        shape=lambda _: draw_former_end_conditions,
+    ),
+    Mutant(
+        "an abstaining member campaigns",
+        raft.RaftCore,
+        "_is_voter",
+        Edit(" or self.abstains", ""),
+        within=SEEDS,
+        shape=lambda _: draw_abstaining_conditions,
+    ),
+    Mutant(
+        "an abstaining leader leads on",
+        raft.RaftCore,
+        "abstain",
+        Edit("self._resign(self.leadership, now)", "pass"),
+        within=SEEDS,
+        shape=lambda _: draw_abstaining_conditions,
+    ),
+    Mutant(
+        "an abstaining candidate stays one",
+        raft.RaftCore,
+        "abstain",
+        Edit("self._become_follower(self.term, None, now)", "pass"),
+        within=SEEDS,
+        shape=lambda _: draw_abstaining_conditions,
+    ),
+    Mutant(
+        "late votes elect an abstaining member",
+        raft.RaftCore,
+        "abstain",
+        Edit("self._votes = {}", "pass"),
+        within=SEEDS,
+        shape=lambda _: draw_abstaining_conditions,
+    ),
 ]
 
 
@@ -420,7 +536,9 @@ def test_random_groups_find(bug: Mutant) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("bug", BUGS_FOR_SCRIPTS, ids=lambda bug: bug.name.replace(" ", "-"))
+@pytest.mark.parametrize(
+    "bug", BUGS_FOR_SCRIPTS + BUGS_OF_FORMER_ENDS, ids=lambda bug: bug.name.replace(" ", "-")
+)
 def test_scripts_detect(bug: Mutant) -> None:
     assert bug.failure_of(_replay_scripts) is not None
 

@@ -7,9 +7,12 @@ import sys
 import pytest
 
 from sim.raft.conditions import (
+    draw_abstaining_conditions,
     draw_conditions,
     draw_diverging_conditions,
+    draw_former_end_conditions,
     draw_lease_conditions,
+    draw_lost_log_conditions,
     draw_slow_disk_conditions,
 )
 from sim.raft.lockstep import FAULTY_S, run_seed
@@ -36,6 +39,20 @@ def test_random_groups_on_slow_disks_stay_safe_and_recover() -> None:
 def test_random_groups_with_diverging_logs_stay_safe_and_recover() -> None:
     for seed in range(max(9, SEEDS // 10)):
         run_seed(seed, draw_diverging_conditions)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("draw", [draw_lost_log_conditions, draw_former_end_conditions])
+def test_random_groups_that_lose_logs_stay_safe_and_recover_if_a_member_may_be_elected(draw):
+    blocked = [run_seed(seed, draw).is_blocked for seed in range(SEEDS)]
+    assert sum(blocked) < SEEDS / 2
+
+
+@pytest.mark.long
+def test_random_groups_whose_members_abstain_stay_safe_and_recover() -> None:
+    for seed in range(max(9, SEEDS // 10)):
+        run_seed(seed, draw_abstaining_conditions)
+        QuiescingGroup(seed, draw_abstaining_conditions).run(FAULTY_S)
 
 
 @pytest.mark.long

@@ -9,7 +9,9 @@ from quorumlog.replication.core.messages import (
     VoteRequest,
     VoteResponse,
 )
+from quorumlog.replication.core.quorum import Vote
 from quorumlog.replication.core.ready import BecameLeader, Ready
+from quorumlog.replication.core.role import Role
 from quorumlog.types import Index, NodeId, Term
 from sim.raft.member import RaftMember
 
@@ -61,6 +63,29 @@ class SafetyChecker:
         self._check_log(member)
         self._check_commit(member, ready)
 
+    def check_full_vote(self, member: RaftMember, request: VoteRequest) -> None:
+        """``member`` has just handled ``request``. If it recovers and grants a full vote, check
+        that the candidate is as up to date as each committed batch that the member ever stored.
+
+        Such a vote rarely decides an election, so Leader Completeness alone would find few bugs.
+        """
+        answers = [message for _, message in member.core.outbox.hard_state_messages]
+        if not member.recovering or all(answer.vote is not Vote.GRANTED for answer in answers):
+            return
+        for batch, committed_in in zip(self.committed, self._committed_in, strict=True):
+            term, index = batch.header.term, batch.header.index
+            is_missing = (request.last_term, request.last_index) < (term, index)
+            # A batch that a later term has committed may have been truncated in between.
+            if is_missing and term == committed_in and member.has_stored(batch):
+                raise SafetyError(f"{member.node_id} votes in full for a log without batch {index}")
+
+    def check_role(self, member: RaftMember) -> None:
+        """Check that a member which recovers or abstains neither campaigns nor leads."""
+        core = member.core
+        if core.role is not Role.FOLLOWER and (core.recovering or core.abstains):
+            state = "recovers" if core.recovering else "abstains"
+            raise SafetyError(f"{member.node_id} is a {core.role.value} while it {state}")
+
     def sent(self, sender: NodeId, receiver: NodeId, message: Message) -> None:
         """Check that the sender votes once per term, and that its messages rely only on durable
         data (§5.2)."""
@@ -87,8 +112,7 @@ class SafetyChecker:
 
     def _durable_term(self, member: RaftMember) -> int:
         """The durable term of ``member``, from its file or from its last batch."""
-        last_term = member.durable[-1].header.term if member.durable else 0
-        return max(member.hard_state.term, last_term)
+        return member.durable_hard_state.term
 
     def _check_vote(self, voter: NodeId, term: Term, candidate: NodeId) -> None:
         if self._votes.setdefault((voter, term), candidate) != candidate:
@@ -155,7 +179,8 @@ class SafetyChecker:
 
     def _check_holders(self, members: Members, batch: Batch) -> None:
         for voters in (members.voters, members.outgoing):
-            holders = [voter for voter in voters if self._members[voter].has_durably(batch)]
+            # A leader may count an acknowledgement from before the loss of a log.
+            holders = [voter for voter in voters if self._members[voter].has_stored(batch)]
             if voters and 2 * len(holders) <= len(voters):
                 raise SafetyError(
                     f"batch {batch.header.index} is committed, but durable only on {holders}"

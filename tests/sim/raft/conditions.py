@@ -39,6 +39,12 @@ class Conditions:
     """The share of partitions that affect only the link between the leader and one other member."""
     sends_each_batch: bool = False
     """Each batch has its own request, which waits for no response."""
+    lose_every_s: float | None = None
+    """The interval at which a member loses its log. None: no member does."""
+    known_ends: float = 1.0
+    """The share of lost logs whose end is known, exactly or as an upper bound."""
+    abstain_every_s: float | None = None
+    """The interval at which a member abstains for a while. None: no member does."""
 
 
 def draw_conditions(rng: random.Random) -> Conditions:
@@ -77,6 +83,36 @@ def draw_diverging_conditions(rng: random.Random) -> Conditions:
     conditions.cut_every_s, conditions.leader_only = 0.1, 1.0
     conditions.disk_s, conditions.propose_every_s = 0.0002, 0.02
     conditions.crash_every_s = conditions.change_every_s = conditions.read_every_s = 100.0
+    return conditions
+
+
+def draw_lost_log_conditions(rng: random.Random) -> Conditions:
+    """Draw conditions in which members lose their logs, also several at once, while others lag."""
+    conditions = draw_conditions(rng)
+    conditions.lose_every_s = rng.choice((0.1, 0.3))
+    conditions.known_ends = rng.choice((0.0, 0.7, 1.0, 1.0))
+    conditions.cut_every_s = rng.choice((0.1, 0.3))
+    conditions.abstain_every_s = rng.choice((None, 0.3))
+    return conditions
+
+
+def draw_former_end_conditions(rng: random.Random) -> Conditions:
+    """Draw conditions in which recovering members know their former ends, and are asked for votes
+    by members that were cut off during many commits."""
+    conditions = draw_conditions(rng)
+    conditions.lose_every_s, conditions.known_ends = 0.15, 0.9
+    conditions.cut_every_s, conditions.leader_only = 0.4, 0.7
+    conditions.loss = conditions.slow_share = 0.0
+    conditions.latency_s = conditions.disk_s = 0.001
+    conditions.propose_every_s = 0.02
+    conditions.crash_every_s = conditions.change_every_s = conditions.read_every_s = 100.0
+    return conditions
+
+
+def draw_abstaining_conditions(rng: random.Random) -> Conditions:
+    """Draw conditions in which members abstain in every role, also while votes are being saved."""
+    conditions = rng.choice((draw_conditions, draw_slow_disk_conditions))(rng)
+    conditions.abstain_every_s = 0.05
     return conditions
 
 

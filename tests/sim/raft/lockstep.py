@@ -11,6 +11,7 @@ import heapq
 import random
 import sys
 from collections.abc import Callable
+from math import inf
 
 from quorumlog.errors import NotLeader, Overloaded, Unavailable
 from quorumlog.log.format.batch import Draft
@@ -20,10 +21,11 @@ from quorumlog.replication.core.messages import Message, TimeoutNow, VoteRequest
 from quorumlog.replication.core.raft import Role
 from quorumlog.replication.core.ready import ReadConfirmed, Ready
 from quorumlog.replication.wire import decode, encode
-from quorumlog.types import Index, NodeId
+from quorumlog.types import Index, NodeId, Term
 from sim.raft import conditions
 from sim.raft.checkers import PromiseChecker, SafetyChecker, SafetyError
 from sim.raft.conditions import Conditions, draw_conditions
+from sim.raft.lost_logs import Recoveries, can_elect, survives_without
 from sim.raft.member import RaftMember
 from sim.raft.script import describe
 
@@ -36,6 +38,10 @@ FAST_DISK_S = 0.02
 
 FAULTY_S = 1.5
 """The virtual time with faults in one seed."""
+
+RECOVERY_STEP_S = 0.1
+"""The interval at which recovering members compare their logs with the leader's. It is long, so
+that they take part in commits and elections meanwhile."""
 
 SHOWN_EVENTS = 40
 """The number of events in the message of a failure."""
@@ -64,6 +70,8 @@ class Lockstep:
         self._rates: dict[NodeId, float] = {}
         self._reads: dict[tuple[NodeId, int, int], int] = {}
         self.reads_answered = 0
+        self.is_blocked = False
+        """The run has ended with so many lost logs that no member may be elected."""
         self._proposed = 0
         self._goal = 0
         voters = self._nemesis.choice((1, 2, 3, 3, 3, 3, 4, 5, 5))
@@ -88,6 +96,7 @@ class Lockstep:
             )
         self.nodes: dict[NodeId, RaftMember] = {}
         self.checker = SafetyChecker(self.nodes)
+        self._recoveries = Recoveries(self.nodes)
         self._promises = PromiseChecker(config.election_timeout_s)
         for node_id in ids:
             self._rates[node_id] = clocks.choice(self.conditions.rates)
@@ -106,7 +115,8 @@ class Lockstep:
     # -- the run -------------------------------------------------------------------------------
 
     def run(self, faulty_s: float) -> None:
-        """Run with faults for ``faulty_s`` virtual seconds. Then all members must recover."""
+        """Run with faults for ``faulty_s`` virtual seconds. Then all members must recover, unless
+        lost logs forbid every election."""
         for node in self.nodes.values():
             self._after_input(node)
         self._every(self.conditions.crash_every_s, faulty_s, self._crash_or_restart)
@@ -116,6 +126,12 @@ class Lockstep:
         self._every(self.conditions.change_every_s, faulty_s, self._change_members)
         self._every(self.conditions.read_every_s, faulty_s, self._read)
         self._every(self.conditions.propose_every_s, faulty_s, self._propose)
+        if self.conditions.lose_every_s is not None:
+            self._every(self.conditions.lose_every_s, faulty_s, self._lose_some_log)
+            self._every(self.conditions.lose_every_s, faulty_s, self._expose_lagging_members)
+            self._every(RECOVERY_STEP_S, inf, self._check_recoveries)
+        if self.conditions.abstain_every_s is not None:
+            self._every(self.conditions.abstain_every_s, faulty_s, self._abstain_or_resume)
         self._run_until(faulty_s)
         self._heal()
         # Enough time for three elections without a winner.
@@ -129,7 +145,10 @@ class Lockstep:
             checks_left = MAX_IDLE_CHECKS if progress > before else checks_left - 1
         if self._missing_condition() is None:
             return
-        raise AssertionError(f"no recovery: {self._missing_condition()}")
+        has_lost_logs = any(node.recovering for node in self.nodes.values())
+        self.is_blocked = has_lost_logs and not self._leaders() and not can_elect(self.nodes)
+        if not self.is_blocked:
+            raise AssertionError(f"no recovery: {self._missing_condition()}")
 
     def _run_until(self, end: float) -> None:
         events = self._events
@@ -170,6 +189,7 @@ class Lockstep:
     def _after_input(self, node: RaftMember) -> None:
         node.core.disk_delay_s = max(0.0, self.conditions.disk_s - FAST_DISK_S)
         node.drain()
+        self.checker.check_role(node)
         incarnation = node.incarnation
         if node.should_save:
             node.begin_save()
@@ -242,6 +262,8 @@ class Lockstep:
             now, term = self._now_of(node), node.core.term
             node.core.receive(sender, message, now)
             self._promises.received(node, message, term, now)
+            if isinstance(message, VoteRequest):
+                self.checker.check_full_vote(node, message)
             self._after_input(node)
 
     # -- workload and nemesis ------------------------------------------------------------------
@@ -338,6 +360,61 @@ class Lockstep:
         learners = [node_id for node_id in others if rng.random() < 0.7]
         return Members(tuple(voters), tuple(learners))
 
+    def _abstain_or_resume(self) -> None:
+        alive = [node for node in self.nodes.values() if node.alive]
+        for node in alive:
+            if node.core.abstains and self._nemesis.random() < 0.5:
+                self._resume_candidacy(node)
+        if alive:
+            node = self._nemesis.choice(alive)
+            self._log_event(f"{node.node_id} abstains")
+            node.core.abstain(self._now_of(node))
+            self._after_input(node)
+
+    def _resume_candidacy(self, node: RaftMember) -> None:
+        self._log_event(f"{node.node_id} resumes its candidacy")
+        node.core.resume_candidacy(self._now_of(node))
+        self._after_input(node)
+
+    # -- lost logs -----------------------------------------------------------------------------
+
+    def _lose_some_log(self) -> None:
+        rng = self._nemesis
+        node = rng.choice(list(self.nodes.values()))
+        if not survives_without(node, self.nodes, self.checker.committed):
+            return
+        if node.alive:
+            self._crash_or_restart_one(node)
+        term, index = node.durable_end
+        bound = (term, Index(index + rng.choice((0, 0, 0, 3))))
+        self._lose_log(node, bound if rng.random() < self.conditions.known_ends else None)
+        self._crash_or_restart_one(node)
+
+    def _expose_lagging_members(self) -> None:
+        """While a member recovers, replace the partition by one that isolates the newest leader.
+        Members that were cut off then ask for votes before they can catch up."""
+        leaders = self._leaders()
+        if not (self._cut and leaders and any(node.recovering for node in self.nodes.values())):
+            return
+        newest = max(leaders, key=lambda node: node.core.term).node_id
+        self._log_event(f"{newest} is isolated")
+        self._cut.clear()
+        for other in self.nodes:
+            self._cut[newest, other] = self._cut[other, newest] = True
+
+    def _lose_log(self, node: RaftMember, end: tuple[Term, Index] | None) -> None:
+        node.lose_log(end)
+        self._log_event(f"{node.node_id} loses its log, former end {node.former_end}")
+
+    def _check_recoveries(self) -> None:
+        for node in self.nodes.values():
+            if node.alive and node.recovering and self._recoveries.is_complete(node):
+                self._end_recovery(node)
+
+    def _end_recovery(self, node: RaftMember) -> None:
+        node.end_recovery()
+        self._after_input(node)
+
     # -- reads ---------------------------------------------------------------------------------
 
     def _read(self) -> None:
@@ -385,6 +462,8 @@ class Lockstep:
             if not node.alive:
                 node.restart(self._now_of(node))
                 self._after_input(node)
+            elif node.core.abstains:
+                self._resume_candidacy(node)
 
     def _progress(self) -> int:
         return sum(node.log.last_index + node.core.commit_index for node in self.nodes.values())
@@ -405,6 +484,8 @@ class Lockstep:
             core = self.nodes[node_id].core
             if (core.commit_index, core.leader_id) != (committed, leader.node_id):
                 return f"{node_id} is at {core.commit_index} of {committed} under {core.leader_id}"
+            if core.recovering:
+                return f"{node_id} is still recovering"
         return None
 
 

@@ -18,7 +18,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import Message
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.ready import Ready
-from quorumlog.types import NodeId
+from quorumlog.types import Index, NodeId, Term
 from sim.raft.memory_log import MemoryLog
 
 
@@ -61,6 +61,10 @@ class RaftMember:
         """The term and vote on the disk."""
         self.durable: list[Batch] = list(batches or [])
         """The batches on the disk."""
+        self.recovering = False
+        self.former_end: tuple[Term, Index] | None = None
+        """This and ``recovering`` are on the disk, like the marker of a real replica."""
+        self._lost_logs: list[list[Batch]] = []
         self.alive = True
         self.incarnation = 0
         self.save: Save | None = None
@@ -94,6 +98,8 @@ class RaftMember:
                 for batch in self.durable
                 if batch.header.kind is Kind.CONFIG
             ],
+            recovering=self.recovering,
+            former_end=self.former_end,
         )
 
     @property
@@ -200,6 +206,34 @@ class RaftMember:
             common += 1
         return target[: rng.randint(common, len(target))]
 
+    @property
+    def durable_end(self) -> tuple[Term, Index]:
+        """The term and index of the last batch on the disk."""
+        last_term = self.durable[-1].header.term if self.durable else Term(0)
+        return last_term, Index(len(self.durable))
+
+    @property
+    def durable_hard_state(self) -> HardState:
+        """The term and vote after a restart. A flush may have overtaken the save of a term."""
+        last_term, _ = self.durable_end
+        return HardState(last_term) if last_term > self.hard_state.term else self.hard_state
+
+    def lose_log(self, end: tuple[Term, Index] | None) -> None:
+        """Remove the log of a crashed member, which keeps its term and vote.
+
+        ``end`` is what the member knows: ``durable_end``, an upper bound, or nothing.
+        """
+        if end is not None and self.recovering:
+            end = None if self.former_end is None else max(end, self.former_end)
+        self.hard_state = self.durable_hard_state
+        self.recovering, self.former_end = True, end
+        self._lost_logs.append(self.durable)
+        self.durable = []
+
+    def end_recovery(self) -> None:
+        self.recovering, self.former_end = False, None
+        self.core.recovered()
+
     def restart(self, now: float) -> None:
         self.alive = True
         self._start(now)
@@ -209,5 +243,13 @@ class RaftMember:
             self._send(self.node_id, peer, message)
 
     def has_durably(self, batch: Batch) -> bool:
-        at = batch.header.index - 1
-        return at < len(self.durable) and self.durable[at].head == batch.head
+        return _contains(self.durable, batch)
+
+    def has_stored(self, batch: Batch) -> bool:
+        """Whether ``batch`` is on the disk, or was in a log that is lost."""
+        return any(_contains(log, batch) for log in (self.durable, *self._lost_logs))
+
+
+def _contains(log: list[Batch], batch: Batch) -> bool:
+    at = batch.header.index - 1
+    return at < len(log) and log[at].head == batch.head

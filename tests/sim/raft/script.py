@@ -29,6 +29,9 @@ settle                                deliver messages until there are none
 cut n1 n2 · isolate n1 · heal         partition two members; partition n1 from all; end partitions
 hold n1 · release n1                  block n1's disk; unblock it
 crash n1 · restart n1                 end n1, which loses unflushed data; start it again
+lose n1 · lose n1 unknown             restart n1 without its log; it knows where that ended, or not
+recovered n1                          end the recovery of n1
+abstain n1 · resume n1                let n1 abstain; let it be a candidate again
 quiet · loud                          do not print messages; print them
 status                                print role, term, vote, leader, commit index and log of each
 configurations                        print the configuration of each member
@@ -58,6 +61,7 @@ from quorumlog.replication.core.ready import (
     MembersChanged,
     ReadConfirmed,
     Ready,
+    Recovered,
     Unquiesced,
 )
 from quorumlog.replication.core.role import Role
@@ -215,6 +219,14 @@ class ScriptedGroup:
         self.nodes[NodeId(name)].core.campaign(self.now)
         self._after_input(self.nodes[NodeId(name)])
 
+    def do_abstain(self, name: str) -> None:
+        self.nodes[NodeId(name)].core.abstain(self.now)
+        self._after_input(self.nodes[NodeId(name)])
+
+    def do_resume(self, name: str) -> None:
+        self.nodes[NodeId(name)].core.resume_candidacy(self.now)
+        self._after_input(self.nodes[NodeId(name)])
+
     def do_transfer(self, name: str, target: str) -> None:
         self.nodes[NodeId(name)].core.transfer_leadership(NodeId(target), self.now)
         self._after_input(self.nodes[NodeId(name)])
@@ -291,6 +303,16 @@ class ScriptedGroup:
 
     def do_restart(self, name: str) -> None:
         self.nodes[NodeId(name)].restart(self.now)
+        self._after_input(self.nodes[NodeId(name)])
+
+    def do_lose(self, name: str, end: str = "known") -> None:
+        node = self.nodes[NodeId(name)]
+        self.do_crash(name)
+        node.lose_log({"known": node.durable_end, "unknown": None}[end])
+        self.do_restart(name)
+
+    def do_recovered(self, name: str) -> None:
+        self.nodes[NodeId(name)].end_recovery()
         self._after_input(self.nodes[NodeId(name)])
 
     def _after_input(self, node: RaftMember) -> None:
@@ -373,7 +395,7 @@ def _describe_message(message: Message) -> str:
         return f"{kind}? term={message.term} log={message.last_index}@{message.last_term}"
     if isinstance(message, VoteResponse):
         kind = "pre-vote" if message.pre else "vote"
-        return f"{kind} {'granted' if message.granted else 'refused'} term={message.term}"
+        return f"{kind} {message.vote.value} term={message.term}"
     return f"timeout-now term={message.term}"
 
 
@@ -386,6 +408,8 @@ def describe_event(event: Event) -> str:
         return f"has {describe_members(event.members)}"
     if isinstance(event, ReadConfirmed):
         return f"may answer read {event.number} at {event.index}"
+    if isinstance(event, Recovered):
+        return "has recovered"
     if isinstance(event, Unquiesced):
         return "unquiesces"
     return f"no longer leads term {event.term}"
