@@ -11,6 +11,7 @@
 (* do things, never what they may do, and are not seen here; nor is time, so  *)
 (* of a read by lease only its result is. Disks are: a node that restarts has *)
 (* what it had told others, and of the rest any part.                         *)
+(* A disk may also lose the whole log, or make single entries unreadable.     *)
 EXTENDS Naturals, Sequences, FiniteSets
 
 CONSTANTS
@@ -22,20 +23,25 @@ VARIABLES
     node,    \* [Nodes -> [term, vote, role, log, commit]]
     stood,   \* {[term, candidate, log]}
     voted,   \* {[term, voter, candidate]}: decided, perhaps told to nobody yet
-    told,    \* {[term, voter, candidate]}: what has left the voter
+    vouched, \* {[term, voter, candidate]}: those that could be full votes
+    told,    \* {[term, voter, candidate, full]}: what has left the voter
     won,     \* {[term, leader]}
-    led,     \* [terms that had a leader -> [log, commit]]: the most there ever was
+    led,     \* [terms that had a leader -> [log, commit, holes]]: the most there ever was
     acked,   \* {[term, follower, upto]}
     safe,    \* [Nodes -> log]: on disk when the node last acknowledged
     since,   \* [Nodes -> {log}]: what the node had in its log since then
     made,    \* {[index, term, voters, outgoing]}: the configurations in logs
+    lost,    \* [Nodes -> [recovering, end]]: where a lost log ended, at the latest
+    holes,   \* [Nodes -> {index}]: the entries that the node cannot read
     asked,   \* {[term, number, round, commit, floor]}: reads
     heard,   \* {[term, follower, round]}: a round of requests that it answered
     served   \* {[index, floor]}: what reads were answered with, and what was committed before
 
+ballots == <<voted, vouched>>
 disk == <<safe, since>>
+faults == <<lost, holes>>
 reads == <<asked, heard, served>>
-vars == <<node, stood, voted, told, won, led, acked, disk, made, reads>>
+vars == <<node, stood, ballots, told, won, led, acked, disk, made, reads, faults>>
 
 Prefix(log, length) == SubSeq(log, 1, length)
 IsPrefix(short, long) == Len(short) <= Len(long) /\ Prefix(long, Len(short)) = short
@@ -46,9 +52,15 @@ Smaller(a, b) == IF a < b THEN a ELSE b
 Agree(log, other) == \* the length of what they have in common
     Longest({k \in 0 .. Smaller(Len(log), Len(other)) : Prefix(log, k) = Prefix(other, k)})
 
-UpToDate(log, than) == \* section 5.4.1
-    \/ LastTerm(log) > LastTerm(than)
-    \/ LastTerm(log) = LastTerm(than) /\ Len(log) >= Len(than)
+End(log) == <<LastTerm(log), Len(log)>>
+Unknown == <<>> \* in the place of an end
+Intact == [recovering |-> FALSE, end |-> Unknown]
+
+Reaches(end, other) == \* section 5.4.1
+    /\ other /= Unknown
+    /\ end[1] > other[1] \/ (end[1] = other[1] /\ end[2] >= other[2])
+
+UpToDate(log, than) == Reaches(End(log), End(than))
 
 (* The newest configuration in a log holds, committed or not (section 6). On  *)
 (* the way to other voters it is joint, with the outgoing ones.               *)
@@ -63,15 +75,22 @@ IsQuorum(some, configuration) ==
     /\ IsMajority(some, configuration.voters)
     /\ configuration.outgoing = {} \/ IsMajority(some, configuration.outgoing)
 
+IsHalf(some, all) == 2 * Cardinality(some \cap all) >= Cardinality(all)
+
+MeetsEveryQuorum(some, configuration) ==
+    IsHalf(some, configuration.voters) /\ IsHalf(some, configuration.outgoing)
+
 Committed == Longest({0} \cup {led[t].commit : t \in DOMAIN led})
 
 Init ==
     /\ node = [n \in Nodes |-> [term |-> 0, vote |-> None, role |-> "follower",
                                 log |-> <<>>, commit |-> 0]]
-    /\ stood = {} /\ voted = {} /\ told = {} /\ won = {} /\ acked = {}
+    /\ stood = {} /\ voted = {} /\ vouched = {} /\ told = {} /\ won = {} /\ acked = {}
     /\ led = [t \in {} |-> <<>>]
     /\ safe = [n \in Nodes |-> <<>>]
     /\ since = [n \in Nodes |-> {<<>>}]
+    /\ lost = [n \in Nodes |-> Intact]
+    /\ holes = [n \in Nodes |-> {}]
     /\ made = {} /\ asked = {} /\ heard = {} /\ served = {}
 
 -----------------------------------------------------------------------------
@@ -79,21 +98,32 @@ Init ==
 (* newer term of a message, if it is one, as the first thing it does.         *)
 
 (* Its vote in the term it is in: as before, none yet, or for one who stood   *)
-(* in that term with a log that is up to date.                                *)
+(* in that term with a log that is up to date. A node that has lost its log   *)
+(* may vote for any, but not every vote of it is a full one.                  *)
 VoteIsAllowed(n, new) ==
     \/ new.term = node[n].term /\ new.vote = node[n].vote
     \/ new.term > node[n].term /\ new.vote = None
     \/ /\ new.term > node[n].term \/ node[n].vote = None
        /\ \E s \in stood : /\ s.term = new.term
                            /\ s.candidate = new.vote
-                           /\ UpToDate(s.log, node[n].log)
+                           /\ lost[n].recovering \/ UpToDate(s.log, node[n].log)
+
+(* Its present vote, if that may be a full one: the candidate is up to date,  *)
+(* also with the known end of a log that the node has lost.                   *)
+FullVotes(n) ==
+    {[term |-> s.term, voter |-> n, candidate |-> s.candidate] :
+        s \in {c \in stood : /\ c.term = node[n].term /\ c.candidate = node[n].vote
+                             /\ UpToDate(c.log, node[n].log)
+                             /\ lost[n].recovering => Reaches(End(c.log), lost[n].end)}}
 
 (* The log after AppendEntries of the leader of ``term``: any piece of that   *)
 (* leader's log that continues a common beginning. Only a conflict shortens.  *)
+(* The leader has not sent what it could never read.                          *)
 LogIsAllowed(n, new) ==
     \/ new.log = node[n].log
     \/ /\ new.term \in DOMAIN led
        /\ IsPrefix(new.log, led[new.term].log)
+       /\ \A k \in led[new.term].holes : k > Len(new.log) \/ k <= Agree(node[n].log, new.log)
        /\ \/ IsPrefix(node[n].log, new.log)
           \/ Agree(node[n].log, led[new.term].log) < Smaller(Len(node[n].log), Len(new.log))
 
@@ -106,9 +136,13 @@ CommitIsAllowed(n, new) ==
 
 Keep(n, new) == since' = [since EXCEPT ![n] = @ \cup {new.log}]
 
+KeepHoles(n, new) == \* a hole goes with its entry
+    holes' = [holes EXCEPT ![n] = {k \in @ : k <= Agree(node[n].log, new.log)}]
+
 Vote(n, new) ==
-    voted' = IF new.vote = None THEN voted
-             ELSE voted \cup {[term |-> new.term, voter |-> n, candidate |-> new.vote]}
+    /\ voted' = IF new.vote = None THEN voted
+                ELSE voted \cup {[term |-> new.term, voter |-> n, candidate |-> new.vote]}
+    /\ vouched' = vouched \cup FullVotes(n)
 
 Follow(n, new) ==
     /\ new.role = "follower"
@@ -125,6 +159,7 @@ Follow(n, new) ==
 Timeout(n, new) ==
     /\ new.role = "candidate"
     /\ node[n].role /= "leader"
+    /\ ~lost[n].recovering
     /\ new.term = node[n].term + 1
     /\ new.vote = n
     /\ new.log = node[n].log /\ new.commit = node[n].commit
@@ -145,28 +180,34 @@ IsCounted(n, new) ==
     /\ IsQuorum({a.follower : a \in {b \in acked : b.term = new.term /\ b.upto >= new.commit}},
                 Configuration(node[n].log))
 
-Remember(new) ==
+Remember(new, unsent) ==
     led' = [t \in DOMAIN led \cup {new.term} |->
-               IF t = new.term THEN [log |-> new.log, commit |-> new.commit] ELSE led[t]]
+               IF t /= new.term THEN led[t]
+               ELSE [log |-> new.log, commit |-> new.commit, holes |-> unsent]]
 
+(* A majority of votes makes the leader the only one of its term. Full votes  *)
+(* of half of the voters show that it has what is committed.                  *)
 BecomeLeader(n, new) ==
     /\ new.role = "leader" /\ node[n].role = "candidate"
     /\ new.term = node[n].term /\ new.vote = n
     /\ LET votes == {t \in told : t.term = new.term /\ t.candidate = n}
-       IN  IsQuorum({n} \cup {t.voter : t \in votes}, Configuration(node[n].log))
+           full == {t \in votes : t.full}
+           configuration == Configuration(node[n].log)
+       IN  /\ IsQuorum({n} \cup {t.voter : t \in votes}, configuration)
+           /\ MeetsEveryQuorum({n} \cup {t.voter : t \in full}, configuration)
     /\ IsOwn(new, node[n]) /\ new.commit = node[n].commit
     /\ won' = won \cup {[term |-> new.term, leader |-> n]}
     \* An only voter may have won the term before, told nobody, and forgotten it.
     /\ made' = {c \in made : c.term /= new.term}
-    /\ Remember(new) /\ Keep(n, new)
-    /\ UNCHANGED <<stood, voted, told, acked, safe, reads>>
+    /\ Remember(new, holes[n]) /\ Keep(n, new)
+    /\ UNCHANGED <<stood, ballots, told, acked, safe, reads>>
 
 Lead(n, new) ==
     /\ new.role = "leader" /\ node[n].role = "leader"
     /\ new.term = node[n].term /\ new.vote = node[n].vote
     /\ IsOwn(new, node[n])
-    /\ Remember(new) /\ Keep(n, new)
-    /\ UNCHANGED <<stood, voted, told, won, acked, safe, reads>>
+    /\ Remember(new, led[new.term].holes) /\ Keep(n, new)
+    /\ UNCHANGED <<stood, ballots, told, won, acked, safe, reads>>
 
 ClientRequestOrAdvance(n, new) ==
     /\ Lead(n, new)
@@ -180,6 +221,7 @@ Become(n, new) ==
        \/ BecomeLeader(n, new)
        \/ ClientRequestOrAdvance(n, new)
     /\ node' = [node EXCEPT ![n] = new]
+    /\ KeepHoles(n, new) /\ UNCHANGED lost
 
 (* Section 6: an entry that changes the configuration. From one that is final *)
 (* and committed, once an entry of the term is, to a joint one, or to other   *)
@@ -197,14 +239,16 @@ Configure(n, new, voters, outgoing) ==
         /\ made' = made \cup {[index |-> index, term |-> new.term,
                                voters |-> voters, outgoing |-> outgoing]}
         /\ node' = [node EXCEPT ![n] = new]
+        /\ UNCHANGED faults
 
 -----------------------------------------------------------------------------
 (* What leaves a node, which was on its disk before.                          *)
 
-TellVote(n, term, candidate) ==
-    /\ [term |-> term, voter |-> n, candidate |-> candidate] \in voted
-    /\ told' = told \cup {[term |-> term, voter |-> n, candidate |-> candidate]}
-    /\ UNCHANGED <<node, stood, voted, won, led, acked, disk, made, reads>>
+TellVote(n, term, candidate, full) ==
+    /\ [term |-> term, voter |-> n, candidate |-> candidate]
+           \in IF full THEN vouched \cup FullVotes(n) ELSE voted
+    /\ told' = told \cup {[term |-> term, voter |-> n, candidate |-> candidate, full |-> full]}
+    /\ UNCHANGED <<node, stood, ballots, won, led, acked, disk, made, reads, faults>>
 
 (* ``log`` is what is on disk by then. If it is what was there at the last    *)
 (* time, a flush of something newer may be under way.                         *)
@@ -216,7 +260,7 @@ Acknowledge(n, term, upto, log) ==
     /\ safe' = [safe EXCEPT ![n] = log]
     /\ since' = IF log = safe[n] THEN since
                 ELSE [since EXCEPT ![n] = {log, node[n].log}]
-    /\ UNCHANGED <<node, stood, voted, told, won, led, made, reads>>
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, made, reads, faults>>
 
 (* A flush that was under way may have done some of its work: a beginning of  *)
 (* a later log, behind what that has in common with what was safe.            *)
@@ -233,7 +277,53 @@ Restart(n, new) ==
     /\ new.vote = None \/ [term |-> new.term, voter |-> n, candidate |-> new.vote] \in voted
     /\ node' = [node EXCEPT ![n] = new]
     /\ since' = [since EXCEPT ![n] = {safe[n], new.log}]
-    /\ UNCHANGED <<stood, voted, told, won, led, acked, safe, made, reads>>
+    /\ KeepHoles(n, new)
+    /\ UNCHANGED <<stood, ballots, told, won, led, acked, safe, made, reads, lost>>
+
+-----------------------------------------------------------------------------
+(* Disks that fail. A node that loses its log keeps its term and vote, and    *)
+(* what it has acknowledged still counts. It notes ``end``: unknown, or an    *)
+(* upper bound for every log that it has lost since it was last intact.       *)
+Lose(n, end) ==
+    /\ end /= Unknown => /\ Reaches(end, End(node[n].log))
+                         /\ lost[n].recovering => Reaches(end, lost[n].end)
+    /\ node' = [node EXCEPT ![n].role = "follower", ![n].log = <<>>, ![n].commit = 0]
+    /\ lost' = [lost EXCEPT ![n] = [recovering |-> TRUE, end |-> end]]
+    /\ holes' = [holes EXCEPT ![n] = {}]
+    /\ safe' = [safe EXCEPT ![n] = <<>>]
+    /\ since' = [since EXCEPT ![n] = {<<>>}]
+    /\ UNCHANGED <<stood, ballots, told, won, led, acked, made, reads>>
+
+(* Its disk has an entry of its term, so all that earlier terms committed,    *)
+(* and it has all that the node has acknowledged in this term.                *)
+Recover(n) ==
+    /\ lost[n].recovering
+    /\ safe[n] /= <<>> /\ LastTerm(safe[n]) = node[n].term
+    /\ \A a \in acked : a.follower = n /\ a.term = node[n].term => a.upto <= Len(safe[n])
+    /\ lost' = [lost EXCEPT ![n] = Intact]
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, acked, disk, made, reads, holes>>
+
+(* A node with an unreadable entry keeps its log, its vote and its role.      *)
+Corrupt(n, index) ==
+    /\ index \in 1 .. Len(node[n].log)
+    /\ holes' = [holes EXCEPT ![n] = @ \cup {index}]
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, acked, disk, made, reads, lost>>
+
+(* It takes the entry from any peer that can read it, if both know that it is *)
+(* committed, or if both logs have the same term there or at a later index.   *)
+(* By StateMachineSafety and LogMatching, that is the entry which it had.     *)
+Repair(n, index, peer) ==
+    LET own == node[n].log
+        other == node[peer].log
+    IN  /\ index \in holes[n]
+        /\ index \in (1 .. Len(other)) \ holes[peer]
+        /\ \/ index <= Smaller(node[n].commit, node[peer].commit)
+           \/ \E k \in index .. Smaller(Len(own), Len(other)) : own[k] = other[k]
+        /\ node' = [node EXCEPT ![n].log[index] = other[index]]
+        /\ holes' = [holes EXCEPT ![n] = @ \ {index}]
+        /\ led' = IF node[n].role /= "leader" THEN led
+                  ELSE [led EXCEPT ![node[n].term].holes = @ \ {index}]
+        /\ UNCHANGED <<stood, ballots, told, won, acked, disk, made, reads, lost>>
 
 -----------------------------------------------------------------------------
 (* Reads (section 8). Requests carry the number of a round, answers give it   *)
@@ -245,13 +335,13 @@ Ask(n, number, round) ==
     /\ \A h \in heard : h.term = node[n].term => h.round < round
     /\ asked' = asked \cup {[term |-> node[n].term, number |-> number, round |-> round,
                              commit |-> node[n].commit, floor |-> Committed]}
-    /\ UNCHANGED <<node, stood, voted, told, won, led, acked, disk, made, heard, served>>
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, acked, disk, made, heard, served, faults>>
 
 AnswerRound(n, term, round) ==
     /\ node[n].term = term
     /\ term \in DOMAIN led
     /\ heard' = heard \cup {[term |-> term, follower |-> n, round |-> round]}
-    /\ UNCHANGED <<node, stood, voted, told, won, led, acked, disk, made, asked, served>>
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, acked, disk, made, asked, served, faults>>
 
 (* A leader knows what is committed once an entry of its term is. It may have *)
 (* stepped down since a majority answered.                                    *)
@@ -268,7 +358,7 @@ Serve(n, term, number, index) ==
             /\ index >= r.commit
             /\ IsQuorum({n} \cup {h.follower : h \in answers}, Configuration(led[term].log))
             /\ served' = served \cup {[index |-> index, floor |-> r.floor]}
-    /\ UNCHANGED <<node, stood, voted, told, won, led, acked, disk, made, asked, heard>>
+    /\ UNCHANGED <<node, stood, ballots, told, won, led, acked, disk, made, asked, heard, faults>>
 
 (* A lease rests on clocks. What it has to come to does not.                  *)
 ServeByLease(n, index) ==

@@ -9,10 +9,15 @@ VARIABLES which, at
 
 Step(event) ==
     \/ event.kind = "become" /\ Become(event.node, event.new)
-    \/ event.kind = "vote" /\ TellVote(event.node, event.term, event.candidate)
+    \/ event.kind = "vote" /\ TellVote(event.node, event.term, event.candidate, TRUE)
+    \/ event.kind = "weak vote" /\ TellVote(event.node, event.term, event.candidate, FALSE)
     \/ /\ event.kind = "acknowledge"
        /\ Acknowledge(event.node, event.term, event.upto, event.disk)
     \/ event.kind = "restart" /\ Restart(event.node, event.new)
+    \/ event.kind = "lose" /\ Lose(event.node, event.end)
+    \/ event.kind = "recover" /\ Recover(event.node)
+    \/ event.kind = "corrupt" /\ Corrupt(event.node, event.index)
+    \/ event.kind = "repair" /\ Repair(event.node, event.index, event.peer)
     \/ /\ event.kind = "configure"
        /\ Configure(event.node, event.new, event.voters, event.outgoing)
     \/ event.kind = "ask" /\ Ask(event.node, event.number, event.round)

@@ -7,11 +7,17 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from sim.raft.conditions import draw_conditions, draw_slow_disk_conditions
+from sim.raft.conditions import draw_conditions, draw_lost_log_conditions, draw_slow_disk_conditions
 from tla.recorder import RecordedGroup, record_run, usable_seeds
 from tla.tlc import refusals, why_missing
 from tla.trace import Trace, kinds_of
 
+_DRAWS: Final = (
+    draw_slow_disk_conditions,
+    draw_conditions,
+    draw_lost_log_conditions,
+    draw_conditions,
+)
 _SHOWN: Final = 12
 _TOGETHER: Final = 10
 """Traces of one Java process, if they are of the same nodes."""
@@ -31,9 +37,7 @@ def main() -> int:
     kinds: Counter[str] = Counter()
     for at in range(0, len(seeds), _TOGETHER):
         groups = {
-            seed: RecordedGroup(
-                seed, draw_slow_disk_conditions if seed % 4 == 0 else draw_conditions
-            )
+            seed: RecordedGroup(seed, _DRAWS[seed % len(_DRAWS)])
             for seed in seeds[at : at + _TOGETHER]
         }
         for group in groups.values():

@@ -10,7 +10,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendResponse, Message, VoteResponse
 from quorumlog.replication.core.ready import ReadConfirmed, Ready
 from quorumlog.replication.core.role import Role
-from quorumlog.types import Index, NodeId
+from quorumlog.types import Index, NodeId, Term
 from sim.raft.conditions import Conditions, draw_conditions
 from sim.raft.lockstep import Lockstep
 from sim.raft.member import RaftMember
@@ -91,11 +91,26 @@ class RecordedGroup(Lockstep):
             self._add("become", node_id, new=new)
         return new
 
+    def _lose_log(self, node: RaftMember, end: tuple[Term, Index] | None) -> None:
+        """The node has crashed, so the log that it loses is the one on its disk."""
+        saved = node.durable_hard_state
+        crashed = State(saved.term, saved.vote or "none", "follower", _terms(node.durable), 0)
+        self._add("restart", node.node_id, new=crashed)
+        super()._lose_log(node, end)
+        self._add("lose", node.node_id, end=node.former_end or ())
+
+    def _end_recovery(self, node: RaftMember) -> None:
+        # The specification learns what is on a disk only from acknowledgements.
+        self._acknowledge(node.node_id, node.core.term, 0, node.durable)
+        self._add("recover", node.node_id)
+        super()._end_recovery(node)
+
     # -- what it says --------------------------------------------------------------------------
 
     def _send(self, sender: NodeId, receiver: NodeId, message: Message) -> None:
         if isinstance(message, VoteResponse) and message.granted and not message.pre:
-            self._add("vote", sender, term=message.term, candidate=receiver)
+            kind = "weak vote" if message.weak else "vote"
+            self._add(kind, sender, term=message.term, candidate=receiver)
         elif isinstance(message, AppendResponse) and message.success:
             durable = self.nodes[sender].durable
             self._acknowledge(sender, message.term, message.match_index, durable)
