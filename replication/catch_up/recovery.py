@@ -4,13 +4,16 @@ The replica R lost its log and kept its term and vote. Raft relies on three prop
 it votes once in a term (still true, since the vote is on disk), it refuses candidates that lack a
 committed batch that it acknowledged, and it keeps what it acknowledged. The last two are lost.
 
-So R grants only weak votes (``core/quorum.py``) and is no candidate until it again has every
-committed batch that it ever acknowledged. It asks a leader L of term T, not older than its own
-term, where the log of L ends, and gets index E. Then:
+A vote compares only the ends of two logs. So if R knows an upper bound for the end of every log
+that it has lost, its *former end*, it grants a full vote to a candidate that is as up to date as
+that end and as its new log. Other candidates get at most a weak vote (``core/quorum.py``).
+
+R is no candidate until it again has every committed batch that it ever acknowledged. It asks a
+leader L of term T, not older than its own term, where the log of L ends, and gets index E. Then:
 
 - *L has all those batches.* R acknowledged them to leaders of terms up to its own, so of terms up
   to T. Those of earlier terms are in the log of L by Leader Completeness (Raft §5.4.3): at least
-  half of the voters have elected L with a complete log. Those of term T were created by L.
+  half of the voters have elected L with full votes. Those of term T were created by L.
 - *They end at E or before*, also those that L commits later by counting what R acknowledged to it
   before the loss: L had appended them by then, and a leader never removes a batch. For this the
   answer must be newer than the loss, so the question has a number that no earlier answer can have.
@@ -18,11 +21,12 @@ term, where the log of L ends, and gets index E. Then:
   and L agree up to there (Log Matching).
 
 E is valid under L only. Another leader may have replaced the batch at E, so R asks again after a
-change of leader. It also asks again after a restart, since only the fact that it is recovering is
-stored. Once R has all these batches at the same time, it is a normal voter.
+change of leader. It also asks again after a restart, since E is not stored. Once R has all these
+batches at the same time, it is a normal voter.
 
-If a majority of the voters loses its logs at once, it never elects a leader, unless one is still
-running: batches that only these voters acknowledged may be lost, and no replica assumes otherwise.
+If a majority of the voters loses its logs at once, it elects only an intact replica that reaches
+enough of their former ends. Otherwise it has no leader, unless one is still running: batches that
+only these voters acknowledged may be lost, and no replica assumes otherwise.
 """
 
 from collections.abc import Callable, Sequence

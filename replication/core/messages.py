@@ -37,7 +37,7 @@ class VoteResponse:
     granted: bool
     pre: bool = False
     weak: bool = False
-    """It is granted by a voter that has lost batches."""
+    """The voter has lost batches, and cannot tell whether the candidate has them."""
 
     @property
     def vote(self) -> Vote:

@@ -20,8 +20,9 @@ class Vote(Enum):
     REFUSED = "refused"
     GRANTED = "granted"
     WEAK = "weak"
-    """Granted by a voter that has lost batches. It votes for no other candidate in the term, but
-    cannot tell whether this one has all committed batches."""
+    """Granted by a voter that has lost batches, if the candidate is not known to be as up to date
+    as its former log and its present one. It votes for no other candidate in the term, but cannot
+    tell whether this one has all committed batches."""
 
 
 class Tally(Enum):
