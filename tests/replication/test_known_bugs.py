@@ -203,8 +203,8 @@ BUGS_OF_FORMER_ENDS = [
     Mutant(
         "a known end gives only a weak vote",
         raft.RaftCore,
-        "__init__",
-        Edit("self._former_end = former_end", "self._former_end = None"),
+        "_reaches_former_end",
+        Edit("former_end is not None and", "False and"),
         within=SEEDS,
         shape=lambda _: draw_former_end_conditions,
     ),

@@ -196,7 +196,7 @@ def test_weak_votes_without_a_known_end_are_a_behaviour_of_raft_and_full_ones_ar
 def test_a_core_that_ignores_its_former_end_is_refused_where_it_votes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(RaftCore, "_reaches_former_end", lambda core, _: bool(core._former_end))
+    monkeypatch.setattr(RaftCore, "_reaches_former_end", lambda *_: True)
     # The group's own check would end the trace before the vote is sent.
     monkeypatch.setattr(SafetyChecker, "check_full_vote", lambda *_: None)
     for seed in usable_seeds(3 * SEEDS):
