@@ -15,7 +15,7 @@ that of partition 0, identifies the topic.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -68,6 +68,9 @@ AskProblems = Callable[
 ]
 """Returns the problems of this node, and of those of the given nodes that respond."""
 
+ScrubNow = Callable[[quorumlog_pb2.ScrubRequest], AsyncGenerator[quorumlog_pb2.ScrubResponse, None]]
+"""Scrubs replicas of this node until its generator is closed."""
+
 
 class AdminService:
     """The handlers of the Admin service, which any node serves. Changes are forwarded to the leader
@@ -81,7 +84,9 @@ class AdminService:
         transactions: "Callable[[], NodeTransactions]",
         problems: AskProblems | None = None,
         gate: Gate | None = None,
+        scrub: ScrubNow | None = None,
     ) -> None:
+        self._scrub = scrub
         self._gate = gate or Gate()
         self._topics = topics
         self._transactions = transactions
@@ -360,6 +365,13 @@ class AdminService:
         from quorumlog.api.admin.object_check import check_objects
 
         return await check_objects(self._broker, request)
+
+    def Scrub(
+        self, request: quorumlog_pb2.ScrubRequest, caller: Caller
+    ) -> AsyncGenerator[quorumlog_pb2.ScrubResponse, None]:
+        if self._scrub is None:
+            raise Unavailable("this node has no scrubber")
+        return self._scrub(request)
 
     async def GetMetadata(
         self, request: quorumlog_pb2.MetadataRequest, caller: Caller

@@ -13,7 +13,7 @@ from quorumlog.access.quotas.tenants import Tenants
 from quorumlog.admin.metadata_commands import confirm_absence
 from quorumlog.admin.topic_guard import TopicGuard
 from quorumlog.admin.topics import TopicAdmin
-from quorumlog.api.admin_service import AdminService, AskProblems
+from quorumlog.api.admin_service import AdminService, AskProblems, ScrubNow
 from quorumlog.api.log_service import LogService
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.api.table_service import TABLES, TableService
@@ -53,6 +53,7 @@ class Services(MethodTable):
         release: str,
         requests: RequestMetrics | None = None,
         is_complete: bool = True,
+        scrub: ScrubNow | None = None,
     ) -> None:
         """``name`` and ``release`` are those of this node. With ``is_complete`` false, the owner
         calls :meth:`add_rare_services` when a client needs them. That lets the node of a directory
@@ -95,7 +96,7 @@ class Services(MethodTable):
         )
         self.add(
             DESCRIPTOR.services_by_name["Admin"],
-            AdminService(broker, limits, topics, lambda: self.transactions, problems, gate),
+            AdminService(broker, limits, topics, lambda: self.transactions, problems, gate, scrub),
         )
         self._relay = relay
         self._calls = calls

@@ -131,7 +131,10 @@ class ReplicationSummary:
         if self._states is None:
             return
         if node_id in self._states.reports:
-            node.clock = self._states.reports[node_id].clock
+            own = self._states.reports[node_id]
+            node.clock = own.clock
+            if own.oldest_verified_ms is not None:
+                node.verified_ms = own.oldest_verified_ms
         if self.reported[node_id]:
             node.replicas_in_sync = self.in_sync[node_id]
         for report in self._states.reports.values():
@@ -295,6 +298,10 @@ def fill_replica_states(
         nodes = tuple(dict.fromkeys([*partition.replicas, *partition.pending_replicas]))
         loading = states.loading.get(partition.group, {})
         replicas = _replica_messages(states.replicas_of(partition.group, nodes), full, loading)
+        for replica in replicas:
+            verified_ms = states.verified_ms(partition.group, NodeId(replica.node))
+            if verified_ms is not None:
+                replica.verified_ms = verified_ms
         size_bytes += sum(replica.ByteSize() for replica in replicas)
         if size_bytes > _MAX_DESCRIPTION_BYTES:
             return

@@ -49,6 +49,9 @@ def _merged(workers: list[pb.Node]) -> pb.Node:
     for name in _OPTIONAL_SUMS:
         if any(worker.HasField(name) for worker in workers):
             setattr(node, name, sum(getattr(worker, name) for worker in workers))
+    node.ClearField("verified_ms")
+    if all(worker.HasField("verified_ms") for worker in workers):
+        node.verified_ms = min(worker.verified_ms for worker in workers)
     rates = [worker.rates for worker in workers if worker.rates.interval_s]
     if rates:
         node.rates.CopyFrom(_sum_of(rates))

@@ -28,6 +28,7 @@ cluster move t 0 --to n
 cluster raise-level
 cluster recover-partitions
 cluster remove n --yes
+cluster scrub
 cluster settings
 cluster status
 cluster transfer t 0

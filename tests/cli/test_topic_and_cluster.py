@@ -135,6 +135,7 @@ def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None
         "open_transaction": None,
         "replica_states": [
             {"node": node, "state": "in_sync", "lag_records": 0, "lag_bytes": 0, "reason": ""}
+            | {"verified_ms": 0}
             for node in ("node2", "node3", "node1")
         ],
     }

@@ -89,6 +89,7 @@ cluster settings --keep-deleted-s 60
 cluster balance
 cluster clients
 cluster check-objects
+cluster scrub
 cluster can-stop node-1
 cluster add node-1
 cluster move spare 0 --to node-1

@@ -400,6 +400,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "CanStop": _cluster(DESCRIBE),
         "PlanBalance": _cluster(DESCRIBE),
         "CheckObjects": CallRule(always=((MANAGE, CLUSTER, ""),)),
+        "Scrub": CallRule(always=((MANAGE, CLUSTER, ""),)),
         "TransferLeadership": _MANAGE_CLUSTER,
         "AssignReplicas": _MANAGE_CLUSTER,
         "AddVoter": _MANAGE_CLUSTER,

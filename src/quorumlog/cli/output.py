@@ -124,6 +124,17 @@ def local_time(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms / 1000, UTC).astimezone().isoformat(" ", "seconds")
 
 
+def time_ago(time_ms: int | None) -> str:
+    """Format how long ago ``time_ms`` was, as one word. 0 means never, and None unknown."""
+    if not time_ms:
+        return "?" if time_ms is None else "never"
+    age_s = max(int(datetime.now(UTC).timestamp() - time_ms / 1000), 0)
+    for unit, unit_s in (("d", 86_400), ("h", 3600), ("m", 60)):
+        if age_s >= 2 * unit_s:
+            return f"{age_s // unit_s}{unit}"
+    return f"{age_s}s"
+
+
 def plural(count: int, noun: str) -> str:
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
 

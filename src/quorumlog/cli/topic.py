@@ -29,6 +29,7 @@ from quorumlog.cli.output import (
     print_line,
     print_note,
     print_table,
+    time_ago,
 )
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.admin.member_views import workers_of
@@ -294,13 +295,14 @@ def describe(context: CliContext, name: str) -> None:
     if of_kafka:
         print_line(f"as Kafka clients see it: {of_kafka}")
     print_table(
-        ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "TERM", "START", "END"],
+        ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "VERIFIED", "TERM", "START", "END"],
         [
             [
                 item.partition,
                 names.get(item.leader, item.leader) if item.leader else None,
                 _replicas(item, names),
                 _in_sync(item, names),
+                ",".join(time_ago(replica.verified_ms) for replica in item.replica_states) or "?",
                 item.term,
                 item.log_start_offset,
                 # The high watermark of a follower may be behind.

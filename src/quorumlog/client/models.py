@@ -146,6 +146,9 @@ class ReplicaInfo:
 
     In another state than closed, ``reason`` is empty unless the replica is recovering lost data, is
     loading, or its disk is full. The last is only known if the call has asked for ``usage``.
+
+    ``verified_ms`` is when its node last scrubbed all of it and found no corruption, in ms since
+    1970. It is 0 if that has not happened since the node opened it, and None if that is unknown.
     """
 
     node: str
@@ -153,6 +156,7 @@ class ReplicaInfo:
     lag_records: int = 0
     lag_bytes: int = 0
     reason: str = ""
+    verified_ms: int | None = field(default=None, kw_only=True)
 
 
 @subclassable
@@ -254,12 +258,20 @@ def partition_info(message: pb.Partition) -> PartitionInfo:
         message.high_watermark,
         message.exact,
         tuple(message.wanted),
-        tuple(
-            ReplicaInfo(each.node, each.state, each.lag_records, each.lag_bytes, each.reason)
-            for each in message.replica_states
-        ),
+        tuple(map(_replica_info, message.replica_states)),
         is_pinned=message.pinned,
         open_transaction=_open_transaction_info(message),
+    )
+
+
+def _replica_info(message: pb.Replica) -> ReplicaInfo:
+    return ReplicaInfo(
+        message.node,
+        message.state,
+        message.lag_records,
+        message.lag_bytes,
+        message.reason,
+        verified_ms=message.verified_ms if message.HasField("verified_ms") else None,
     )
 
 

@@ -54,6 +54,7 @@ import quorumlog.log.format.kafka.translation
 import quorumlog.log.key_index.conversion
 import quorumlog.log.key_index.runs.store
 import quorumlog.log.positions.reader
+import quorumlog.node.scrub_calls
 import quorumlog.node.scrubbing
 import quorumlog.partition.append_groups
 import quorumlog.partition.position_files

@@ -13,7 +13,7 @@ The functions at the end are steps that ``Node`` and ``LocalNode`` both take aro
 
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -49,6 +49,8 @@ from quorumlog.types import NodeId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
+    from quorumlog.node.scrub_calls import ScrubCalls
+    from quorumlog.protocol._pb.quorumlog_pb2 import ScrubRequest, ScrubResponse
 
 _log = get_logger(__name__)
 
@@ -170,6 +172,7 @@ class NodeCore:
         """
         self._resources = resources
         self._on_event = on_event
+        self._scrub_calls: ScrubCalls | None = None
         self.host = GroupHost(
             node_id=node_id,
             directory=directory,
@@ -226,8 +229,19 @@ class NodeCore:
             bytes_s,
             on_damage=self.host.report_damage,
             idleness=self.host.idleness,
+            on_verified=self.controller.survey.note_verified,
         )
         stack.push_async_callback(scrubbing.close)
+
+    def scrub_now(
+        self, bytes_s: int, request: "ScrubRequest"
+    ) -> "AsyncGenerator[ScrubResponse, None]":
+        """Serve ``Admin.Scrub``. ``bytes_s`` is the rate of the background, which may be 0."""
+        if self._scrub_calls is None:
+            from quorumlog.node.scrub_calls import ScrubCalls
+
+            self._scrub_calls = ScrubCalls(self.host, self.controller, self._resources.clock)
+        return self._scrub_calls.serve(request, bytes_s)
 
     def _replica_event(self, replica: Replica, event: Event) -> None:
         self.controller.replica_event(replica, event)

@@ -396,6 +396,7 @@ class Node(KeepsFormerNames):
         self._host = core.host
         self._controller = core.controller
         self._broker = core.broker
+        self._scrub_now = partial(core.scrub_now, config.scrub_bytes_s)
         self._peers.timeout_slack_s = self._host.timeout_slack_for
         return core
 
@@ -499,6 +500,7 @@ class Node(KeepsFormerNames):
             problems.of_nodes,
             lambda caller, timeout_s: self._own_clients()(caller, timeout_s),
             self._is_cut_off,
+            self._scrub_now,
         )
         self._metrics.tenants = self._server.services.tenants
 

@@ -1,6 +1,7 @@
 """Checks all logs of a node for corruption in the background, at one rate for all of them.
 
 A log is *verified* when a pass has read all that was synced at its beginning, and found no damage.
+``scrub_calls.py`` makes such passes on request.
 """
 
 import asyncio
@@ -42,11 +43,20 @@ _log = get_logger(__name__)
 
 
 class Pace(Throttle):
-    """A throttle that also counts the time of the work, which clients need too."""
+    """A throttle that also counts the time of the work, which clients need too.
+
+    Attributes:
+        read_bytes: the total without that time.
+    """
 
     def __init__(self, bytes_s: int, clock: Clock, stop: StopSignal) -> None:
         super().__init__(bytes_s, clock, stop)
         self._busy_since_s = 0.0
+        self.read_bytes = 0
+
+    def set_rate(self, bytes_s: int) -> None:
+        """Any thread may call this."""
+        self._bytes_s = bytes_s
 
     def run(self, check: Callable[[], Checked | None]) -> Checked | None:
         """Call a method of a scrubber that has this throttle. Blocks."""
@@ -56,6 +66,7 @@ class Pace(Throttle):
         return checked
 
     def spend(self, size_bytes: int) -> None:
+        self.read_bytes += size_bytes
         busy_s = self._clock.monotonic_s() - self._busy_since_s
         super().spend(max(size_bytes, int(busy_s * _BUSY_BYTES_S)))
         self._busy_since_s = self._clock.monotonic_s()

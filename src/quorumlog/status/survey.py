@@ -14,8 +14,10 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.log.log import Log
 from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
@@ -90,6 +92,17 @@ class GroupSurvey:
         self._calls = calls
         self._closed = closed
         self._recent: _SharedSurvey | None = None
+        self._verified_ms: WeakKeyDictionary[Log, int] = WeakKeyDictionary()
+        """By log, so that the time does not count for other files of the same group."""
+
+    def note_verified(self, log: Log) -> None:
+        """The scrubber has just read all of ``log``, and has found no corruption."""
+        self._verified_ms[log] = self._host.clock.wall_ms()
+
+    def verified_ms(self, group: RaftGroupId) -> int:
+        """When this node's replica was last verified. 0: not since it was opened."""
+        replica = self._host.replicas.get(group)
+        return 0 if replica is None else self._verified_ms.get(replica.log, 0)
 
     def here(self, groups: Iterable[RaftGroupId]) -> dict[RaftGroupId, LedGroup]:
         """The ``groups`` that this node leads."""
@@ -206,10 +219,13 @@ class GroupSurvey:
         found: dict[object, _SameState] = {}
         held_back: list[HeldBack] = []
         recovering: list[RaftGroupId] = []
+        verified_ms: dict[RaftGroupId, int] = {}
         replicas = self._host.replicas
         for group in groups or tuple(replicas):
             await defer_if_long(Work.REQUEST)
             replica = replicas.get(group)
+            if replica is not None:
+                verified_ms[group] = self.verified_ms(group)
             if replica is not None and replica.core.recovering:
                 recovering.append(group)
             if replica is None or not replica.serving:
@@ -229,6 +245,7 @@ class GroupSurvey:
         closed = {**self._host.inactive(), **self._closed()}
         if groups:
             closed = {group: closed[group] for group in groups if group in closed}
+        verified_ms = dict.fromkeys(closed, 0) | verified_ms
         return NodeReport(
             [each.led(self._node_id) for each in found.values()],
             dict(islice(sorted(closed.items()), MAX_CLOSED)),
@@ -237,6 +254,8 @@ class GroupSurvey:
             recovering[:MAX_CLOSED],
             self._unheard_s(),
             self._host.readiness.loading(),
+            verified_ms if groups else {},
+            None if groups else min(verified_ms.values(), default=0),
         )
 
     async def _led_groups_of(
@@ -270,6 +289,8 @@ def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
         [*earlier.recovering, *later.recovering],
         later.unheard_s,
         later.loading,
+        {**earlier.verified_ms, **later.verified_ms},
+        later.oldest_verified_ms,
     )
 
 

@@ -22,6 +22,7 @@ from quorumlog.cli.cluster.changes import add, cancel_moves, drain, move, raise_
 from quorumlog.cli.cluster.check_objects import check_objects
 from quorumlog.cli.cluster.clients import clients, count_clients
 from quorumlog.cli.cluster.recover_partitions import recover_partitions
+from quorumlog.cli.cluster.scrub import scrub
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import (
     byte_size,
@@ -31,6 +32,7 @@ from quorumlog.cli.output import (
     print_line,
     print_note,
     print_table,
+    time_ago,
 )
 from quorumlog.cli.usage import RATE_HEADERS, rate_cells
 from quorumlog.client.admin.member_views import difference, explanation, workers_of
@@ -66,6 +68,7 @@ for command in (add, remove, drain, move, cancel_moves, balance, raise_level, re
     cluster.add_command(command)
 cluster.add_command(check_objects)
 cluster.add_command(recover_partitions)
+cluster.add_command(scrub)
 
 
 @cluster.command()
@@ -452,7 +455,7 @@ def _print_nodes(nodes: "Sequence[NodeInfo]") -> None:
             *racks,
             *tls,
             *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE"),
-            *(*RATE_HEADERS, "VERSION", "ID"),
+            *(*RATE_HEADERS, "VERIFIED", "VERSION", "ID"),
         ],
         [
             [
@@ -470,6 +473,7 @@ def _print_nodes(nodes: "Sequence[NodeInfo]") -> None:
                 None if node.stored_bytes is None else byte_size(node.stored_bytes),
                 None if node.free_bytes is None else byte_size(node.free_bytes),
                 *rate_cells(node.rates),
+                time_ago(node.verified_ms),
                 node.version,
                 node.id,
             ]

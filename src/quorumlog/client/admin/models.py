@@ -66,6 +66,8 @@ class NodeInfo:
     - ``http_address``: that of its HTTP port according to gossip, or empty.
     - ``workers``: those of a node that has several. Its counts, sizes and rates are then their
       sums, and the rest is that of worker 0. Partitions name workers as their replicas.
+    - ``verified_ms``: the oldest ``verified_ms`` (:class:`ReplicaInfo`) of its replicas, including
+      the metadata, on all its workers.
     """
 
     id: str
@@ -99,6 +101,7 @@ class NodeInfo:
     rates: RatesInfo | None = field(default=None, kw_only=True)
     http_address: str = field(default="", kw_only=True)
     workers: "tuple[NodeInfo, ...]" = field(default=(), kw_only=True)
+    verified_ms: int | None = field(default=None, kw_only=True)
 
 
 @subclassable
@@ -297,6 +300,7 @@ def _node_info(node: pb.Node) -> NodeInfo:
         rates=rates_info(node.rates),
         http_address=node.http_address,
         workers=tuple(map(_node_info, node.workers)),
+        verified_ms=node.verified_ms if node.HasField("verified_ms") else None,
     )
 
 

@@ -217,6 +217,7 @@ class LocalNode:
             self._problems,
             release=quorumlog.__version__,
             is_complete=False,
+            scrub=partial(self.core.scrub_now, config.scrub_bytes_s),
         )
         lookup = self.services.methods[_GET_METADATA]
         lookup.handler = partial(self._look_up, lookup.handler)

@@ -255,6 +255,12 @@ DISK_SIZE = _gauge("quorumlog_disk_size_bytes", "Size of the file system of the 
 DISK_FREE = _gauge("quorumlog_disk_free_bytes", "Space in it that the node can use.")
 DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for lack of space.")
 CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a corrupt log.")
+VERIFIED = _gauge(
+    "quorumlog_verified_timestamp_seconds",
+    "When this node last scrubbed a whole replica and found no corruption, since the Unix epoch: "
+    "the oldest time of the open replicas of a topic, or of (metadata). 0: never.",
+    "topic",
+)
 UNINDEXED_RECORDS = _gauge(
     "quorumlog_key_index_missing_records",
     "Records that the key indexes of this node lack: those of the last second, or the rest of a "

@@ -32,10 +32,12 @@ from quorumlog.status.redundancy import needs_third_replica
 from quorumlog.status.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.tables.server import TableServer
 from quorumlog.tiering.erasure import ErasureStatus
-from quorumlog.types import NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 INTERNAL: Final = "(internal)"
 """The label of the tables of groups, queues, deduplication and outboxes."""
+
+METADATA: Final = "(metadata)"
 
 _STATES: Final = ("leader", "follower", "leaderless", "recovering", "closed")
 
@@ -87,6 +89,7 @@ class PartitionMetrics:
                 self._traffic[label] = Traffic()
             self._traffic[label].take_from(machine.traffic)
             sums.add_replica(replica)
+            sums.add_verified(label, self._controller.survey.verified_ms(group))
             # Only the leader adds the figures of a partition, so that the cluster counts it once.
             if replica.serving:
                 lacks = len(partition.replicas) < replicas_due(topic, partition, nodes)
@@ -102,6 +105,7 @@ class PartitionMetrics:
                 self._expired_leases[label] += server.expired_leases
                 server.expired_leases = 0
                 await _add_table(samples, server, label)
+        sums.add_verified(METADATA, self._controller.survey.verified_ms(METADATA_GROUP))
         # These could not be opened, so the loop has not seen them.
         sums.states["closed"] += len(self._controller.closed_partitions().keys() - labels.keys())
         self.labels = labels
@@ -157,6 +161,7 @@ class _Sums:
         self._records: Counter[str] = Counter()
         self._uploaded: Counter[str] = Counter()
         self._erased_offsets: dict[str, int] = {}
+        self._verified_ms: dict[str, int] = {}
         # By that label, the obstacle and the folder in the bucket:
         self._stuck_erasures: Counter[tuple[str, str, str]] = Counter()
         # By the node of the follower:
@@ -168,6 +173,9 @@ class _Sums:
         self.states[_state_of(replica)] += 1
         self._quiesced += replica.core.quiesced
         self._unapplied += max(replica.core.commit_index - replica.applied_index, 0)
+
+    def add_verified(self, label: str, time_ms: int) -> None:
+        self._verified_ms[label] = min(self._verified_ms.get(label, time_ms), time_ms)
 
     def add_leader(
         self, replica: Replica, label: str, node_id: NodeId, lacks_replicas: bool
@@ -212,6 +220,8 @@ class _Sums:
             samples.set(f.OBJECT_BYTES, size_bytes, label)
         for label, offset in self._erased_offsets.items():
             samples.set(f.ERASED_OFFSET, offset, label)
+        for label, time_ms in self._verified_ms.items():
+            samples.set(f.VERIFIED, time_ms / 1000, label)
         for labels, count in self._stuck_erasures.items():
             samples.set(f.ERASURE_STUCK, count, *labels)
 

@@ -9,7 +9,7 @@ from grpc_reflection.v1alpha import reflection
 
 import quorumlog
 from quorumlog.access.gate import Gate
-from quorumlog.api.admin_service import AskProblems
+from quorumlog.api.admin_service import AskProblems, ScrubNow
 from quorumlog.api.health_service import HEALTH, HealthService
 from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.service import PEER, PeerPort, PeerService
@@ -91,6 +91,7 @@ class NodeServer:
         problems: AskProblems,
         new_client: NewClient,
         is_cut_off: Callable[[], bool],
+        scrub: ScrubNow,
     ) -> None:
         """Create ``services``, and begin to answer calls.
 
@@ -104,7 +105,15 @@ class NodeServer:
         limits = Limits(max_record_bytes=config.max_record_bytes)
         release = quorumlog.__version__
         self.services = services = Services(
-            broker, gate, limits, calls, name, problems, release=release, requests=self.requests
+            broker,
+            gate,
+            limits,
+            calls,
+            name,
+            problems,
+            release=release,
+            requests=self.requests,
+            scrub=scrub,
         )
         self.gateway = GatewayServices(services, new_client)
         for service in ("GroupService", "EventService"):

@@ -235,7 +235,7 @@ class ReplicaStatesRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaStatesReply(_message.Message):
-    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s", "loading")
+    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s", "loading", "verified_ms", "oldest_verified_ms")
     class Replica(_message.Message):
         __slots__ = ("node", "state", "lag_records", "lag_bytes")
         NODE_FIELD_NUMBER: _ClassVar[int]
@@ -300,6 +300,13 @@ class ReplicaStatesReply(_message.Message):
         total: int
         error: str
         def __init__(self, group: _Optional[int] = ..., state: _Optional[str] = ..., done: _Optional[int] = ..., total: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    class VerifiedMsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     LED_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     HELD_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -307,6 +314,8 @@ class ReplicaStatesReply(_message.Message):
     RECOVERING_FIELD_NUMBER: _ClassVar[int]
     UNHEARD_S_FIELD_NUMBER: _ClassVar[int]
     LOADING_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
     led: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Led]
     closed: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Closed]
     held_back: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.HeldBack]
@@ -314,7 +323,9 @@ class ReplicaStatesReply(_message.Message):
     recovering: _containers.RepeatedScalarFieldContainer[int]
     unheard_s: _containers.ScalarMap[str, float]
     loading: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Loading]
-    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ..., loading: _Optional[_Iterable[_Union[ReplicaStatesReply.Loading, _Mapping]]] = ...) -> None: ...
+    verified_ms: _containers.ScalarMap[int, int]
+    oldest_verified_ms: int
+    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ..., loading: _Optional[_Iterable[_Union[ReplicaStatesReply.Loading, _Mapping]]] = ..., verified_ms: _Optional[_Mapping[int, int]] = ..., oldest_verified_ms: _Optional[int] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("topic",)

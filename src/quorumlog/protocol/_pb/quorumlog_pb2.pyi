@@ -935,18 +935,20 @@ class OpenTransaction(_message.Message):
     def __init__(self, began_ms: _Optional[int] = ..., waiting_records: _Optional[int] = ..., transactional_id: _Optional[str] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("node", "state", "lag_records", "lag_bytes", "reason")
+    __slots__ = ("node", "state", "lag_records", "lag_bytes", "reason", "verified_ms")
     NODE_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     LAG_RECORDS_FIELD_NUMBER: _ClassVar[int]
     LAG_BYTES_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
     node: str
     state: str
     lag_records: int
     lag_bytes: int
     reason: str
-    def __init__(self, node: _Optional[str] = ..., state: _Optional[str] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    verified_ms: int
+    def __init__(self, node: _Optional[str] = ..., state: _Optional[str] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., verified_ms: _Optional[int] = ...) -> None: ...
 
 class ClusterStatusRequest(_message.Message):
     __slots__ = ()
@@ -1147,6 +1149,56 @@ class CheckObjectsResponse(_message.Message):
     all_groups: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, parts: _Optional[_Iterable[_Union[CheckObjectsResponse.Part, _Mapping]]] = ..., all_groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class ScrubRequest(_message.Message):
+    __slots__ = ("groups", "all")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    ALL_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[int]
+    all: bool
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., all: bool = ...) -> None: ...
+
+class ScrubResponse(_message.Message):
+    __slots__ = ("read_bytes", "total_bytes", "checked_replicas", "corrupt", "unchecked", "is_done", "node_id")
+    class Place(_message.Message):
+        __slots__ = ("group", "file", "byte_position", "cause", "first_offset", "next_offset", "is_repaired")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        FILE_FIELD_NUMBER: _ClassVar[int]
+        BYTE_POSITION_FIELD_NUMBER: _ClassVar[int]
+        CAUSE_FIELD_NUMBER: _ClassVar[int]
+        FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        IS_REPAIRED_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        file: str
+        byte_position: int
+        cause: str
+        first_offset: int
+        next_offset: int
+        is_repaired: bool
+        def __init__(self, group: _Optional[int] = ..., file: _Optional[str] = ..., byte_position: _Optional[int] = ..., cause: _Optional[str] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., is_repaired: bool = ...) -> None: ...
+    class Unchecked(_message.Message):
+        __slots__ = ("group", "reason")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        reason: str
+        def __init__(self, group: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    READ_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    CORRUPT_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_FIELD_NUMBER: _ClassVar[int]
+    IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    read_bytes: int
+    total_bytes: int
+    checked_replicas: int
+    corrupt: _containers.RepeatedCompositeFieldContainer[ScrubResponse.Place]
+    unchecked: _containers.RepeatedCompositeFieldContainer[ScrubResponse.Unchecked]
+    is_done: bool
+    node_id: str
+    def __init__(self, read_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., checked_replicas: _Optional[int] = ..., corrupt: _Optional[_Iterable[_Union[ScrubResponse.Place, _Mapping]]] = ..., unchecked: _Optional[_Iterable[_Union[ScrubResponse.Unchecked, _Mapping]]] = ..., is_done: bool = ..., node_id: _Optional[str] = ...) -> None: ...
+
 class PlanBalanceRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -1201,7 +1253,7 @@ class Replacement(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., silent_s: _Optional[float] = ..., remaining_s: _Optional[float] = ..., partitions: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes", "rates", "http_address", "workers")
+    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes", "rates", "http_address", "workers", "verified_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -1233,6 +1285,7 @@ class Node(_message.Message):
     RATES_FIELD_NUMBER: _ClassVar[int]
     HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     address: str
@@ -1264,7 +1317,8 @@ class Node(_message.Message):
     rates: Rates
     http_address: str
     workers: _containers.RepeatedCompositeFieldContainer[Node]
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[Node, _Mapping]]] = ...) -> None: ...
+    verified_ms: int
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., verified_ms: _Optional[int] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
     __slots__ = ("topics", "min_partitions")

@@ -114,6 +114,10 @@ class NodeReport:
     unheard_s: Mapping[NodeId, float] = field(default_factory=dict)
     """The nodes whose heartbeats do not arrive, and for how long."""
     loading: Mapping[RaftGroupId, Backlog] = field(default_factory=dict)
+    verified_ms: Mapping[RaftGroupId, int] = field(default_factory=dict)
+    """When the replicas of the requested groups were last verified. 0: never."""
+    oldest_verified_ms: int | None = None
+    """The oldest such time of all replicas, in a report about all groups."""
 
 
 class ReplicaStates:
@@ -188,6 +192,10 @@ class ReplicaStates:
             node in self.reports and peer in self.reports[node].unheard_s
             for node, peer in ((one, other), (other, one))
         )
+
+    def verified_ms(self, group: RaftGroupId, node: NodeId) -> int | None:
+        """When a replica was last verified. 0: never. None: its node has not reported that."""
+        return self.reports[node].verified_ms.get(group) if node in self.reports else None
 
     def is_closed(self, group: RaftGroupId, node: NodeId) -> bool:
         return node in self.reports and group in self.reports[node].closed
@@ -278,6 +286,8 @@ def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
             )
             for group, (state, done, total, error) in report.loading.items()
         ],
+        verified_ms={int(group): time_ms for group, time_ms in report.verified_ms.items()},
+        oldest_verified_ms=report.oldest_verified_ms,
     )
 
 
@@ -305,7 +315,17 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
         RaftGroupId(entry.group): Backlog(entry.state, entry.done, entry.total, entry.error)
         for entry in reply.loading
     }
-    return NodeReport(led, closed, reply.clock, held_back, recovering, unheard_s, loading)
+    return NodeReport(
+        led,
+        closed,
+        reply.clock,
+        held_back,
+        recovering,
+        unheard_s,
+        loading,
+        {RaftGroupId(group): time_ms for group, time_ms in reply.verified_ms.items()},
+        reply.oldest_verified_ms if reply.HasField("oldest_verified_ms") else None,
+    )
 
 
 def _view_of(leader: NodeId, entry: peer_pb2.ReplicaStatesReply.Led) -> GroupView:
