@@ -1,9 +1,9 @@
 """The log: an ordered sequence of batches on disk, with the newest ones in memory."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from quorumlog.errors import IncompleteLog, InvariantViolation
+from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.filtering.indexer import Indexer
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -15,6 +15,7 @@ from quorumlog.log.opening.recovery import RecoveryReport, recover
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.reader import Fetched
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
+from quorumlog.log.segments.index_files import IndexDamaged
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.log.writing.deferral import Deferral
@@ -24,6 +25,9 @@ from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Clock, Disk
+
+if TYPE_CHECKING:
+    from quorumlog.log.holes.patcher import Patcher
 
 __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentInfo"]
 
@@ -70,6 +74,7 @@ class Log(ReadableLog):
         recovery: RecoveryReport,
         list_updater: SegmentListUpdater | None,
         tail_budget: TailBudget | None,
+        damage_at_open: Corrupt | None = None,
     ) -> None:
         """Use :meth:`open`. ``recovery`` is its report.
 
@@ -78,6 +83,7 @@ class Log(ReadableLog):
         """
         super().__init__(state, files)
         self.recovery = recovery
+        self.damage_at_open = damage_at_open
         self.config = state.config
         self._writer = writer
         self._flusher = flusher
@@ -98,6 +104,7 @@ class Log(ReadableLog):
         *,
         is_complete: bool = False,
         tail_budget: TailBudget | None = None,
+        index_damaged: IndexDamaged | None = None,
     ) -> Self:
         """Open the log in ``directory``. Create it if it does not exist.
 
@@ -112,6 +119,9 @@ class Log(ReadableLog):
 
         ``tail_budget`` limits the written batches that this log and others keep in memory together.
 
+        With ``index_damaged``, the log also opens if batches of its last segment are damaged, as
+        long as it knows its end. ``damage_at_open`` then has the first of them.
+
         Raises:
             Corrupt: data that may have been acknowledged is damaged. Nothing was changed.
             IncompleteLog: only with ``is_complete``.
@@ -122,7 +132,7 @@ class Log(ReadableLog):
             OSError: another error of the disk.
         """
         files = SegmentFiles(
-            disk, config.max_open_segments, config.index_interval_bytes, config.keys
+            disk, config.max_open_segments, config.index_interval_bytes, config.keys, index_damaged
         )
         try:
             found = recover(disk, directory, config, clock, files, is_complete=is_complete)
@@ -143,7 +153,16 @@ class Log(ReadableLog):
         )
         deferral = Deferral(state, writer, flusher)
         return cls(
-            state, files, writer, flusher, deferral, maintenance, found.report, updater, tail_budget
+            state,
+            files,
+            writer,
+            flusher,
+            deferral,
+            maintenance,
+            found.report,
+            updater,
+            tail_budget,
+            found.damage,
         )
 
     def as_read(self, batches: list[Batch]) -> list[Batch]:
@@ -426,6 +445,14 @@ class Log(ReadableLog):
             Corrupt, StorageError, LogFenced, Closed
         """
         return self.maintenance.segments()
+
+    def patcher(self) -> "Patcher":
+        """Access to the bytes of the segments, for their repair."""
+        from quorumlog.log.holes.patcher import Patcher  # only after damage
+
+        return Patcher(
+            self._state, self._files, self._lookup, self._flusher, self._writer, self.maintenance
+        )
 
     def remove_deleted(self, through_index: int | None = None) -> int:
         """Remove the segments that contain only deleted records (``advance_start``), durably.

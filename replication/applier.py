@@ -5,7 +5,8 @@ readers, and then completes its proposal. While no proposal waits, as on a follo
 start, a *run* of consecutive RECORDS batches takes these steps together.
 
 Batches in memory are applied at once. Those that are only on disk, as after a start, are a
-*backlog*: a task reads and applies them in the steps of the scheduler.
+*backlog*: a task reads and applies them in the steps of the scheduler. It waits at a damaged batch
+until that is repaired, unless the state needs only its header.
 """
 
 import asyncio
@@ -16,18 +17,18 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from quorumlog.errors import InvariantViolation
+from quorumlog.errors import Corrupt, InvariantViolation, Unavailable
 from quorumlog.log.format.batch import Batch, Kind, size_of
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.proposals import Proposals
+from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import AppliesRuns, StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import Index, RaftGroupId
@@ -49,6 +50,8 @@ _STEP_BYTES: Final = 16 * 1024
 
 _STEP_BATCHES: Final = 32
 """Batches of a backlog that are applied in one step."""
+
+_DAMAGED_RETRY_S: Final = 0.25
 
 _MIN_RUN: Final = 4
 """Fewer batches are faster one by one."""
@@ -84,7 +87,7 @@ class Applier:
         trimmer: Trimmer,
         proposals: Proposals,
         barriers: Barriers,
-        reads: DiskReads,
+        reads: ReplicaReads,
         chunk_bytes: int,
         wake: Callable[[], None],
         failed: Callable[[Exception], None],
@@ -188,12 +191,21 @@ class Applier:
         """Read and apply some batches. A large one is read alone, and never waits for a step:
         thousands of replicas may have a backlog, and each would keep one in memory."""
         read = partial(self._log.committed_slice, first_index, _STEP_BYTES)
-        batches = await self._reads.run(read, Work.CATCH_UP)
+        batches = await self._read_when_repaired(read, first_index)
         count = min(_STEP_BATCHES, 1 + self._chunk_bytes // BATCH_COST_BYTES)
         for begin in range(0, len(batches), count):
             if begin:
                 await defer(Work.CATCH_UP)
             self._apply_batches(batches[begin : begin + count], commit_index)
+
+    async def _read_when_repaired(self, read: Callable[[], list[Batch]], index: int) -> list[Batch]:
+        while True:
+            try:
+                return await self._reads.run(read, Work.CATCH_UP)
+            except (Corrupt, Unavailable):
+                if (stand_in := self._reads.stand_in(index)) is not None:
+                    return [stand_in]
+                await asyncio.sleep(_DAMAGED_RETRY_S)
 
     def _apply_batches(self, batches: list[Batch], commit_index: Index) -> None:
         """Apply those of the next ``batches`` that end at or before ``commit_index``."""

@@ -5,20 +5,24 @@ Every call blocks.
 
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Corrupt, StorageError, UnusableDirectory
-from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.memory.tail_budget import NODE_BYTES, TailBudget
 from quorumlog.log.opening.install import commit_install
 from quorumlog.log.ownership import ReplicaOwner
+from quorumlog.log.segments.disk_errors import Unreadable
+from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import SEGMENT_SUFFIX
+from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
-from quorumlog.ports import Clock, Disk
+from quorumlog.ports import Clock, Disk, File
 from quorumlog.replication.catch_up.replica_removal import (
     finish_removal,
     is_removed,
@@ -34,6 +38,7 @@ from quorumlog.replication.catch_up.resync import (
     finish_replacement,
     has_replica,
     is_recovering,
+    read_marker,
     related_directories,
     start_resync,
 )
@@ -59,13 +64,14 @@ _log = get_logger(__name__)
 class OpenedFiles:
     """The files of a group. ``recovering``: the replica lost its log, and does not have all of it
     again. ``removed_at``: it lost the log because it was removed from the group, which has
-    committed everything through this index without it."""
+    committed everything through this index without it. ``former_end``: see ``start_resync``."""
 
     log: Log
     hard_state_file: HardStateFile
     hard_state: HardState
     recovering: bool
     removed_at: Index | None
+    former_end: tuple[Term, Index] | None = None
 
     def close(self) -> None:
         """Close both files. Raises what the last flush of the log raises, but closes them all the
@@ -163,6 +169,7 @@ class GroupFiles:
                 self._clock,
                 is_complete=True,
                 tail_budget=self._tail_budget,
+                index_damaged=_index_around_holes,
             )
             undo.callback(log.close)
             if embedded_lock is not None:
@@ -181,13 +188,21 @@ class GroupFiles:
                 self.listed.expect(group)
             self.journal.replay(group, log)
             undo.pop_all()
-        return OpenedFiles(
-            log,
-            hard_state_file,
-            hard_state,
-            is_recovering(self._disk, directory),
-            removed_at(self._disk, directory),
-        )
+        recovering = is_recovering(self._disk, directory)
+        marker = read_marker(self._disk, directory) if recovering else None
+        former_end = None if marker is None else marker.former_end
+        settled_at = removed_at(self._disk, directory)
+        return OpenedFiles(log, hard_state_file, hard_state, recovering, settled_at, former_end)
+
+    def restore_segments(self, group: RaftGroupId, keys: "KeyRing | None") -> list[str]:
+        """See :func:`quorumlog.log.holes.closed.restore_segments`. Not for a copied directory."""
+        from quorumlog.log.holes.closed import restore_segments  # only after damage
+
+        self._check_in_place()
+        directory = self.path_of(group)
+        if not self._disk.exists(directory) or self._owner_of(group).is_copy():
+            return []
+        return restore_segments(self._disk, directory, keys)
 
     def may_have_lost_group(self, group: RaftGroupId) -> bool:
         """Whether this node has no data of ``group``, but a list that was lost may have contained
@@ -203,13 +218,14 @@ class GroupFiles:
         group: RaftGroupId,
         log: Log,
         found: FoundStates,
+        entries: ConfigEntries,
         initial: Members,
         node_id: NodeId,
         needs_saved_state: bool,
-    ) -> tuple[Members, ConfigEntries]:
-        """Find the configuration before those in ``log``, and the ones in it. Blocks.
+    ) -> Members:
+        """Find the configuration before ``entries``, which are those in ``log``. Blocks.
 
-        The first one is that of the restored or pending state. Without a state it is ``initial`` if
+        It is that of the restored or pending state. Without a state it is ``initial`` if
         the log is complete. Otherwise it is that of the newest state on disk, even if the state
         machine could not read that state. (A configuration is in a saved state before its batch is
         deleted.)
@@ -223,9 +239,7 @@ class GroupFiles:
                 old, and its majorities may have no member in common with the present ones. It is
                 only used if this node is its only voter, and if the state machine can use a log
                 without a state.
-            StorageError: the log cannot be read.
         """
-        entries = configurations_in(log, found.restored)
         known = found.restored or found.pending_state
         is_lost = False
         if known is None and log.start_index > 1:
@@ -238,21 +252,26 @@ class GroupFiles:
         if is_lost and entries:
             # The present configuration is known. The one that would apply after a truncation is
             # not.
-            return Members(()), entries
+            return Members(())
         if is_lost and (needs_saved_state or initial.voting != (node_id,)):
             raise Corrupt(
                 self.path_of(group), 0, "a saved state with the configuration", "none that is whole"
             )
         if is_lost or known is None or not known.configuration:
-            return initial, entries
-        return Members.decode(known.configuration), entries
+            return initial
+        return Members.decode(known.configuration)
 
     def commit_install(self, group: RaftGroupId) -> None:
         """See :func:`quorumlog.log.opening.install.commit_install`."""
         commit_install(self._disk, self.path_of(group))
 
     def start_resync(
-        self, group: RaftGroupId, reason: str, *, is_outdated: bool = False
+        self,
+        group: RaftGroupId,
+        reason: str,
+        *,
+        is_outdated: bool = False,
+        former_end: tuple[Term, Index] | None = None,
     ) -> str | None:
         """See :func:`~quorumlog.replication.catch_up.resync.start_resync`. ``is_outdated``: the
         files may be an older copy, so the replica may have voted after the term in them."""
@@ -266,7 +285,13 @@ class GroupFiles:
                 self.journal.write_back(group)
             has_own_votes = not (is_outdated or self.journal.shows_loss(group))
             return start_resync(
-                self._disk, directory, reason, now_ms, fallback, has_own_votes=has_own_votes
+                self._disk,
+                directory,
+                reason,
+                now_ms,
+                fallback,
+                has_own_votes=has_own_votes,
+                former_end=former_end,
             )
         if fallback is None and not self.listed.may_have_lost(group):
             # This node never had the group, so it never voted there.
@@ -385,11 +410,62 @@ class GroupFiles:
             )
 
 
-def configurations_in(log: Log, restored: StateSnapshot | None) -> ConfigEntries:
-    """The configurations in the log after the restored state, with their indexes."""
-    first_index = log.start_index if restored is None else restored.index + 1
-    return tuple(
-        (header.index, Members.decode(log.slice(header.index, 1)[0].body))
-        for header in log.headers(first_index)
-        if header.kind is Kind.CONFIG
-    )
+@dataclass(slots=True)
+class FoundConfigurations:
+    """The configurations in a log, with their indexes.
+
+    Attributes:
+        damaged: the segments in which the search has met holes.
+        hiding: the error at the first hole that may be a configuration, or None.
+    """
+
+    entries: list[tuple[Index, Members]] = field(default_factory=list)
+    damaged: list[str] = field(default_factory=list)
+    hiding: Corrupt | None = None
+
+
+def configurations_in(log: Log, restored: StateSnapshot | None) -> FoundConfigurations:
+    """Search the log after the restored state. Blocks. Raises StorageError."""
+    found = FoundConfigurations()
+    index: int = log.start_index if restored is None else restored.index + 1
+    while index <= log.last_index:
+        try:
+            for header in log.headers(index):
+                if header.kind is Kind.CONFIG:
+                    found.entries.append(_configuration(log.slice(header.index, 1)[0]))
+                index = header.next_index
+        except (Corrupt, Unreadable) as error:
+            index = _search_among_holes(log, index, found, error)
+    return found
+
+
+def _search_among_holes(
+    log: Log, index: int, found: FoundConfigurations, error: Corrupt | Unreadable
+) -> int:
+    """Search the part of the log in which reading ``index`` has failed. Returns its end."""
+    from quorumlog.log.holes.patcher import Changing
+    from quorumlog.log.holes.salvage import salvage  # only after damage
+
+    try:
+        salvaged = salvage(log, index)
+    except Changing:
+        raise error from None
+    configurations = (each for each in salvaged.batches if each.header.kind is Kind.CONFIG)
+    found.entries += map(_configuration, configurations)
+    found.damaged.append(salvaged.path)
+    for hole in salvaged.holes:
+        if found.hiding is None and (hole.header is None or hole.header.kind is Kind.CONFIG):
+            found.hiding = hole.error(salvaged.path)
+    return salvaged.next_index
+
+
+def _configuration(batch: Batch) -> tuple[Index, Members]:
+    return batch.header.index, Members.decode(batch.body)
+
+
+def _index_around_holes(
+    file: File, header: SegmentHeader, mark: Mark, interval_bytes: int
+) -> SparseIndex:
+    from quorumlog.log.holes.finding import index_around_holes  # only after damage
+
+    return index_around_holes(file, header, mark, interval_bytes)

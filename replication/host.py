@@ -2,7 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -10,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.errors import Closed, Corrupt, ForeignLog, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
-from quorumlog.log.segments.paths import first_index_of, name_of
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.batch_memory import BatchMemory
@@ -44,20 +44,22 @@ from quorumlog.replication.reopening import Reopener
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
-from quorumlog.replication.state_machine import Compacting, StateMachine
+from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Budgets
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import Compactor
     from quorumlog.log.cleaning.compaction_pass import OnRemoved
     from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.replication.catch_up.takeover import SkipOffsets, Takeover
+    from quorumlog.replication.repair.repairs import Repairs
+    from quorumlog.replication.repair.surroundings import Contents
 
 HARD_STATE_THREADS: Final = 4
 """Threads that save terms and votes and flush the journal, in addition to those of the executor for
@@ -131,7 +133,8 @@ class GroupHost:
         self._events = events
         self._closed = False
         self._specs: dict[RaftGroupId, GroupSpec] = {}
-        self._only_copy_damage: dict[RaftGroupId, Corrupt] = {}
+        self._restored: dict[RaftGroupId, list[str]] = {}
+        """The segments to examine when their group is open."""
         self._locks: dict[RaftGroupId, asyncio.Lock] = {}
         self._reopener = Reopener(
             replicas=self.replicas,
@@ -210,20 +213,10 @@ class GroupHost:
         )
         """Makes the small appends of all groups durable together."""
         pacer = CatchUpPacer(self._config.catch_up_bytes_s, clock.monotonic_s)
-        self._repairer = None
-        if not self._config.is_alone:  # a repair needs another node
-            from quorumlog.replication.catch_up.segment_repair import SegmentRepairer
-
-            self._repairer = SegmentRepairer(
-                node_id=node_id,
-                replicas=self.replicas,
-                disk=disk,
-                clock=clock,
-                executor=executor,
-                pacer=pacer,
-                rng=rng,
-                send=transport.send,
-            )
+        self._pacer, self._rng, self._send = pacer, rng, transport.send
+        self._repairs: Repairs | None = None
+        self.log_contents: Callable[[], Contents | None] = lambda: None
+        """The owner sets it if its groups are partitions."""
         self.clean_points = CleanPoints(
             node_id=node_id, rng=rng, send=transport.send, remove=self.remove_replica
         )
@@ -240,6 +233,8 @@ class GroupHost:
             config=self._config,
             pacer=pacer,
             reads=self.reads,
+            mender_of=lambda group: self.repairs.mender_of(group),
+            is_impaired=lambda group: bool(self._repairs and self._repairs.is_impaired(group)),
             flushes=flushes,
             work=work,
             journal=self.journal,
@@ -262,7 +257,7 @@ class GroupHost:
             executor=executor,
             idleness=self.idleness,
             on_damage=self.report_damage,
-            on_healed=self._count_corruption,
+            on_healed=self.count_corruption,
         )
         """Finds deleted files that no read or write has missed yet, once the owner starts it."""
         self._pipeline = Pipeline(
@@ -446,8 +441,9 @@ class GroupHost:
     ) -> Replica:
         """Open the group's log, or create it, and take part in the group.
 
-        A damaged log is quarantined and replaced by an empty one, which cannot lead until it is
-        complete again (:mod:`quorumlog.replication.catch_up.resync`). The same happens if the
+        Damaged batches are repaired while the replica runs. A log that cannot be opened is
+        quarantined and replaced by an empty one, which cannot lead until it is complete again
+        (:mod:`quorumlog.replication.catch_up.resync`). The same happens if the
         directory is missing (:mod:`quorumlog.replication.group_list`).
 
         When a replica receives the state of another one, it is closed and opened again with the
@@ -485,12 +481,15 @@ class GroupHost:
         self, group: RaftGroupId, spec: GroupSpec, machine_state: MachineState
     ) -> Replica:
         try:
-            replica = await self._opener.open(group, spec, machine_state)
+            replica, damaged = await self._opener.open(group, spec, machine_state)
         finally:
             self.journal.group_opened()
         self.replicas[group] = replica
         self._quiescer.opened(replica)
         replica.readiness.check()
+        damaged += self._restored.pop(group, ())
+        if damaged or self._repairs is not None:
+            self.repairs.opened(replica, damaged)
         if not self._config.is_alone:
             self._clocks.start()
         self.disk_monitor.start()
@@ -508,35 +507,100 @@ class GroupHost:
 
     # -- opening again -------------------------------------------------------------------------
 
-    def report_damage(self, group: RaftGroupId, error: Corrupt) -> bool:
-        """A reader found corruption in the log of ``group``. Returns whether the replica will
-        resync.
+    @property
+    def repairs(self) -> "Repairs":
+        """Repairs damaged batches of the running replicas."""
+        if self._repairs is None:
+            # Imported here, because a short script never needs them.
+            from quorumlog.replication.repair.exchange import Exchange
+            from quorumlog.replication.repair.repairs import Repairs
+            from quorumlog.replication.repair.surroundings import Surroundings
 
-        The only voter does not, because its log is the only copy. It continues to serve what is
-        left.
-        """
+            exchange = Exchange(
+                replicas=self.replicas,
+                disk=self._disk,
+                reads=self.reads,
+                pacer=self._pacer,
+                rng=self._rng,
+                send=self._send,
+            )
+            self._repairs = Repairs(
+                Surroundings(
+                    host=self,
+                    replicas=self.replicas,
+                    disk=self._disk,
+                    clock=self.clock,
+                    executor=self.executor,
+                    reads=self.reads,
+                    exchange=exchange,
+                    contents=self.log_contents(),
+                )
+            )
+        return self._repairs
+
+    def report_damage(self, group: RaftGroupId, error: Corrupt) -> bool:
+        """Something that does not read through ``Replica.reads`` has found damage in the files of
+        ``group``. Unless it is in a segment, the replica resyncs. Returns whether the group has
+        other replicas."""
         replica = self.replicas.get(group)
-        if replica is None or replica.core.members.voting == (self.node_id,):
-            self.counts.corruptions += 1
-            self._only_copy_damage.setdefault(group, error)
+        if replica is None:
+            return False
+        has_peers = bool(self.peers_of(replica))
+        if replica.reads.is_of_log(error):
+            replica.reads.report(error)
+        elif has_peers:
+            replica.fail(error)
+        else:
+            self.count_corruption()
             _log.error(
                 "only_copy_damaged", group=group, error=error.damage, way_out=self.only_copy_advice
             )
-            return False
-        replica.fail(error)
-        return True
+        return has_peers
 
-    def damaged_only_copies(self) -> dict[RaftGroupId, Corrupt]:
-        """The damage that readers have found in only copies, unless it has been deleted since."""
-        for group, error in tuple(self._only_copy_damage.items()):
-            first_index = first_index_of(name_of(error.file))
-            replica = self.replicas.get(group)
-            if first_index is None or replica is None or replica.log.start_index > first_index:
-                del self._only_copy_damage[group]
-        return dict(self._only_copy_damage)
+    def damaged_only_copies(self) -> list[RaftGroupId]:
+        """The open groups with damage that no other replica can repair."""
+        damaged = (self.replicas.get(group) for group in self.repairs.damage())
+        return [each.group for each in damaged if each is not None and not self.peers_of(each)]
 
-    def _count_corruption(self) -> None:
+    def peers_of(self, replica: Replica) -> list[NodeId]:
+        """The other nodes with a replica of its group. A hole may hide some, but not the leader."""
+        core = replica.core
+        nodes = {*core.members.all_nodes, core.leader_id or self.node_id}
+        if replica.may_hide_members and (spec := self._specs.get(replica.group)) is not None:
+            nodes.update(spec.members.all_nodes)
+        return sorted(nodes - {self.node_id})
+
+    def count_corruption(self) -> None:
         self.counts.corruptions += 1
+
+    def reopen(self, replica: Replica, change: Callable[[], Awaitable[None]]) -> None:
+        """Close ``replica``, let ``change`` work on its files, and open its group again."""
+        self._reopener.begin(replica, change)
+
+    def restore_or_resync(self, replica: Replica, error: Corrupt) -> None:
+        """``error`` is beyond the repair of single batches. Create its segment again, with a hole
+        for all batches. If that is impossible, quarantine the log and copy it again."""
+
+        async def change() -> None:
+            is_restorable = replica.log.loss is None
+            if not (
+                is_restorable and error.file in await self._restore(replica.group, replica.log.keys)
+            ):
+                await self._resync(replica.group, error, replica)
+
+        self._reopener.begin(replica, change)
+
+    async def _restore(self, group: RaftGroupId, keys: "KeyRing | None") -> list[str]:
+        """Restore the segments of a closed log as far as its files tell. Returns their paths."""
+        try:
+            paths = await self.executor.run(partial(self._files.restore_segments, group, keys))
+        except (StorageError, OSError) as error:
+            _log.warning("segments_not_restored", group=group, error=str(error))
+            return []
+        for path in paths:
+            _log.error("segment_restored", group=group, file=path)
+        self._restored.setdefault(group, []).extend(paths)
+        return paths
 
     def _install(self, replica: Replica, state: StateSnapshot) -> None:
         """Replace the log by the state in the draft, unless the log has caught up in the
@@ -563,11 +627,17 @@ class GroupHost:
             _log.warning("state_not_installed", group=group, error=str(error))
 
     def _damaged(self, replica: Replica, error: Corrupt) -> None:
-        self.counts.corruptions += 1
+        """``error`` has fenced ``replica``."""
         if replica.core.members.voting == (self.node_id,):
+            self.count_corruption()
             _log.error("only_copy_damaged", group=replica.group, way_out=self.only_copy_advice)
+        elif replica.log.loss is None and replica.reads.is_of_log(error):
+            # The next replica repairs it. The pause is for a read that fails again before that.
+            replica.reads.report(error)
+            self._reopener.begin(replica, partial(asyncio.sleep, self.election_timeout_s))
         else:
-            self._reopener.begin(replica, partial(self._repair_or_resync, replica, error))
+            self.count_corruption()
+            self.restore_or_resync(replica, error)
 
     def _set_aside(self, replica: Replica) -> None:
         group = replica.group
@@ -581,27 +651,18 @@ class GroupHost:
 
         self._reopener.begin(replica, quarantine)
 
-    async def _repair_or_resync(self, replica: Replica, error: Corrupt) -> None:
-        """Repair the closed log of ``replica``, or quarantine it. Raises as
-        :func:`start_resync`."""
-        group, machine = replica.group, replica.state_machine
-        config = self._specs[group].log_config
-        may_repair = not isinstance(machine, Compacting) or machine.allows_repair
-        is_outdated = replica.log.loss is not None
-        repairer = self._repairer if may_repair and not is_outdated else None
-        if repairer and await repairer.repair(replica, self.path_of(group), error, config):
-            return
+    async def _resync(self, group: RaftGroupId, error: Corrupt, closed: Replica | None) -> None:
+        """Quarantine the log of ``group``, which was open as ``closed``, or could not be opened.
+        Raises as :func:`start_resync`."""
         if self._closed:
             raise Closed("this node is closing")
-        await self._resync(group, error, is_outdated=is_outdated)
-
-    async def _resync(
-        self, group: RaftGroupId, error: Corrupt, *, is_outdated: bool = False
-    ) -> None:
-        """Quarantine the closed log of ``group``. Raises as :func:`start_resync`."""
-        quarantined = await self.executor.run(
-            partial(self._files.start_resync, group, error.damage, is_outdated=is_outdated)
-        )
+        start_resync = partial(self._files.start_resync, group, error.damage)
+        if closed is not None:
+            is_outdated = closed.log.loss is not None
+            start_resync = partial(
+                start_resync, is_outdated=is_outdated, former_end=_end_of(closed)
+            )
+        quarantined = await self.executor.run(start_resync)
         if quarantined is None:
             _log.error("missing_log_replaced", group=group, error=error.damage)
         else:
@@ -624,8 +685,11 @@ class GroupHost:
                     "only_copy_damaged", group=group, error=error.damage, way_out=advised.way_out
                 )
                 raise advised from error.__cause__
+            if await self._restore(group, spec.log_config.keys):
+                with suppress(Corrupt):
+                    return await self._open(group, spec, machine_state)
             try:
-                await self._resync(group, error)
+                await self._resync(group, error, None)
             except StorageError as refusal:
                 _log.error("damaged_log_not_set_aside", group=group, error=str(refusal))
                 raise error from refusal
@@ -749,7 +813,7 @@ class GroupHost:
             if path := await self.executor.run(remove):
                 end_offset = replica.log.end_offset
                 _log.warning("old_replica_set_aside", group=group, path=path, end_offset=end_offset)
-            self._specs.pop(group, None)
+            self._forget(group)
         _log.info("replica_removed", group=group)
         return True
 
@@ -794,8 +858,13 @@ class GroupHost:
         async with self._lock_of(group):
             await self._close_group(group)
             await self.executor.run(partial(delete, group))
-            self._specs.pop(group, None)
+            self._forget(group)
             self.commits.forget(group)
+
+    def _forget(self, group: RaftGroupId) -> None:
+        self._specs.pop(group, None)
+        if self._repairs is not None:
+            self._repairs.forget(group)
 
     remove_group = delete_group
     """The name in release 0.1, for programs that create a GroupHost."""
@@ -806,8 +875,8 @@ class GroupHost:
         self._closed = True
         self._clocks.close()
         await self.file_watch.close()
-        if self._repairer is not None:
-            await self._repairer.close()
+        if self._repairs is not None:
+            await self._repairs.close()
         await self.clean_points.close()
         await self._reopener.close()
         await self.journal.stop()
@@ -827,8 +896,8 @@ class GroupHost:
         replica = self.replicas.get(group)
         if replica is not None:
             if is_repair_message(payload):
-                if self._repairer is not None:
-                    self._repairer.receive(sender, group, payload)
+                if not self._closed:
+                    self.repairs.receive(sender, group, payload)
             elif payload[0] >= FIRST_CLEAN_TYPE:
                 self.clean_points.receive(sender, replica, payload)
             else:
@@ -852,6 +921,14 @@ class GroupHost:
                 self.counts.partition_leaders += 1
         self._quiescer.handle(replica, event)
         self._events(replica, event)
+
+
+def _end_of(replica: Replica) -> tuple[Term, Index] | None:
+    """An upper bound for all that ``replica`` has ever acknowledged, if it knows one."""
+    core, end = replica.core, (replica.log.last_term, replica.log.last_index)
+    if not core.recovering:
+        return end
+    return None if core.former_end is None else max(core.former_end, end)
 
 
 async def _nothing() -> None:

@@ -31,13 +31,19 @@ from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.disk_latency import DiskLatencyMonitor
 from quorumlog.replication.flush_place import FlushRunner
-from quorumlog.replication.group_files import ConfigEntries, GroupFiles, OpenedFiles
+from quorumlog.replication.group_files import (
+    FoundConfigurations,
+    GroupFiles,
+    OpenedFiles,
+    configurations_in,
+)
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.preloading import load_term
 from quorumlog.replication.replica import NodeTimers, Replica
+from quorumlog.replication.replica_reads import Mending, ReplicaReads
 from quorumlog.replication.saved_state import FoundStates, MachineState, StateSaver, find_states
 from quorumlog.replication.space_monitor import SpaceMonitor
-from quorumlog.replication.state_machine import StateMachine
+from quorumlog.replication.state_machine import RecordsInLog, StateMachine
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.disk_reads import DiskReads
@@ -70,6 +76,8 @@ class Opener:
         config: ReplicationConfig,
         pacer: CatchUpPacer,
         reads: DiskReads,
+        mender_of: Callable[[RaftGroupId], Mending],
+        is_impaired: Callable[[RaftGroupId], bool],
         flushes: FlushRunner,
         work: Worklists[Replica],
         journal: Journal,
@@ -100,6 +108,8 @@ class Opener:
         self._config = config
         self._pacer = pacer
         self._reads = reads
+        self._mender_of = mender_of
+        self._is_impaired = is_impaired
         self._flushes = flushes
         self._journal = journal
         self._timers = timers
@@ -117,8 +127,9 @@ class Opener:
 
     async def open(
         self, group: RaftGroupId, spec: GroupSpec, machine_state: MachineState
-    ) -> Replica:
+    ) -> tuple[Replica, list[str]]:
         """Open the group's log, or create it. ``machine_state`` is updated with the restored state.
+        Also returns the paths of the segments in which it has met holes.
 
         Raises:
             Corrupt: files are damaged or missing.
@@ -146,7 +157,9 @@ class Opener:
                 with suppress(StorageError):
                     await self._close(files)
             raise
-        return self._make_replica(group, spec, opened, found, members, configurations)
+        replica = self._make_replica(group, spec, opened, found, members, configurations)
+        at_open = opened.log.damage_at_open
+        return replica, [*configurations.damaged, *([at_open.file] if at_open else [])]
 
     async def _close(self, files: OpenedFiles) -> None:
         try:
@@ -158,10 +171,10 @@ class Opener:
 
     async def _read(
         self, group: RaftGroupId, spec: GroupSpec, log: Log, machine_state: MachineState
-    ) -> tuple[FoundStates, Members, ConfigEntries]:
+    ) -> tuple[FoundStates, Members, FoundConfigurations]:
         """Find the saved states and the configurations that belong to ``log``."""
         if log.recovery.was_created:
-            return FoundStates(None, machine_state.state), spec.members, ()
+            return FoundStates(None, machine_state.state), spec.members, FoundConfigurations()
         found = await find_states(
             group=group,
             disk=self._disk,
@@ -174,17 +187,25 @@ class Opener:
         if found.pending_state is not None:
             # The applier compares it.
             await self._executor.run(partial(load_term, log, found.pending_state.index))
-        members, configurations = await self._executor.run(
+        configurations = await self._executor.run(partial(configurations_in, log, found.restored))
+        members = await self._executor.run(
             partial(
                 self._files.find_members,
                 group,
                 log,
                 found,
+                tuple(configurations.entries),
                 spec.members,
                 self._node_id,
                 spec.state_machine.needs_saved_state,
             )
         )
+        _, present = configurations.entries[-1] if configurations.entries else (0, members)
+        if present.voting == (self._node_id,):
+            # No peer can fill a hole, so the replica serves only if its state does not need one.
+            is_needed = not isinstance(spec.state_machine, RecordsInLog)
+            if damage := configurations.hiding or (log.damage_at_open if is_needed else None):
+                raise damage
         return found, members, configurations
 
     def _make_replica(
@@ -194,7 +215,7 @@ class Opener:
         opened: OpenedFiles,
         found: FoundStates,
         members: Members,
-        configurations: ConfigEntries,
+        configurations: FoundConfigurations,
     ) -> Replica:
         restored = found.restored
         state_machine = spec.state_machine
@@ -208,10 +229,11 @@ class Opener:
             hard_state=opened.hard_state,
             members=members,
             commit_index=opened.log.commit_floor,
-            config_entries=configurations,
+            config_entries=configurations.entries,
             rng=self._rng,
             now=self._clock.monotonic_s(),
             recovering=opened.recovering,
+            former_end=opened.former_end,
         )
         saver = StateSaver(
             group=group,
@@ -247,7 +269,7 @@ class Opener:
             config=self._config,
             clock=self._clock,
             executor=self._executor,
-            reads=self._reads,
+            reads=ReplicaReads(self._reads, opened.log.directory, partial(self._mender_of, group)),
             flushes=self._flushes,
             journal=self._journal if has_journal else None,
             disk=self._disk_monitor,
@@ -262,6 +284,8 @@ class Opener:
             start_empty=self._start_empty,
             set_aside=self._set_aside,
             hard_state_executor=self._hard_state_executor,
+            may_hide_members=configurations.hiding is not None,
+            is_impaired=partial(self._is_impaired, group),
         )
 
     def _catch_up_of(self, spec: GroupSpec, removed_at: Index | None, replica: Replica) -> CatchUp:

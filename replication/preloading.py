@@ -12,14 +12,14 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from quorumlog.errors import IndexOutOfRange
+from quorumlog.errors import Corrupt, IndexOutOfRange, StorageError, Unavailable
 from quorumlog.log.log import Log
 from quorumlog.replication.core.follower import first_conflict
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse, Message
 from quorumlog.replication.core.progress import find_conflict_by_term
 from quorumlog.replication.core.raft import RaftCore
+from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.runtime.cached_reads import WouldBlock, cached
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.scheduler import Work
 from quorumlog.types import NodeId
 
@@ -32,7 +32,7 @@ class Preloader:
         *,
         core: RaftCore,
         log: Log,
-        reads: DiskReads,
+        reads: ReplicaReads,
         receive: Callable[[NodeId, Message], None],
         failed: Callable[[Exception], None],
     ) -> None:
@@ -82,7 +82,7 @@ class Preloader:
             return False
         try:
             cached(load)
-        except (WouldBlock, IndexOutOfRange):
+        except (WouldBlock, IndexOutOfRange, StorageError):
             self._reading = asyncio.create_task(self._read(sender, message, load))
             return False
         return True
@@ -92,6 +92,8 @@ class Preloader:
             await self._reads.in_thread(load, Work.CATCH_UP)
         except IndexOutOfRange:
             return  # retention has removed the segment meanwhile
+        except (Corrupt, Unavailable):
+            return  # the sender repeats it, and the batches may be repaired by then
         except Exception as error:
             self._failed(error)
             return

@@ -63,13 +63,13 @@ from quorumlog.replication.persister import SharedJournal
 from quorumlog.replication.preloading import Preloader
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.readiness import NodeReadiness, Readiness
+from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Worklists
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import shielded
@@ -117,6 +117,7 @@ class Replica:
         "_closed",
         "_closing",
         "_config",
+        "_is_impaired",
         "_last_successor",
         "_memory",
         "_on_damage",
@@ -140,6 +141,7 @@ class Replica:
         "hard_state_file",
         "high_watermark",
         "log",
+        "may_hide_members",
         "persister",
         "preloader",
         "readiness",
@@ -163,7 +165,7 @@ class Replica:
         config: ReplicationConfig,
         clock: Clock,
         executor: Executor,
-        reads: DiskReads,
+        reads: ReplicaReads,
         flushes: FlushRunner,
         journal: SharedJournal | None,
         disk: DiskLatencyMonitor,
@@ -178,6 +180,8 @@ class Replica:
         start_empty: Callable[[RaftGroupId, Index], None],
         set_aside: Callable[["Replica"], None],
         hard_state_executor: Executor | None = None,
+        may_hide_members: bool = False,
+        is_impaired: Callable[[], bool] = lambda: False,
     ) -> None:
         """``state_machine`` has the state of ``restored``, or none yet.
 
@@ -188,6 +192,9 @@ class Replica:
             start_empty: replaces this replica by an empty one. Its group was recovered without it,
                 and has committed everything through the index.
             set_aside: closes this fenced replica, and quarantines its files.
+            may_hide_members: the log was opened with a hole that may be a configuration. The
+                replica votes, but must not lead before it is opened again.
+            is_impaired: whether another replica can probably read more than this one.
         """
         self.group = group
         self.core = core
@@ -201,6 +208,8 @@ class Replica:
         closed."""
         self.declines_leadership: Callable[[], bool] = lambda: False
         """Whether to refuse a transfer of the leadership. It can still win an election."""
+        self.may_hide_members = may_hide_members
+        self._is_impaired = is_impaired
         self._start_empty = start_empty
         self._set_aside = set_aside
         self._outdated_peer: NodeId | None = None
@@ -269,6 +278,8 @@ class Replica:
         self.readiness = Readiness(self, timers.readiness, clock)
         self._last_successor: NodeId | None = None
         self._catch_up = catch_up(self)
+        if may_hide_members:
+            self.abstain()
         if pending_state is None:
             self.driver.guarded(self.trimmer.apply_log_start)
         self.driver.schedule_drain()
@@ -276,7 +287,7 @@ class Replica:
     # -- what is known here --------------------------------------------------------------------
 
     async def read(self, read: Callable[[], T], work: Work = Work.READ) -> T:
-        """Call ``read``, which reads committed batches of ``log``, as :meth:`DiskReads.run` does.
+        """Call ``read``, which reads committed batches of ``log``, as ``reads.run`` does.
 
         Raises:
             NotLeader: the replica was closed. Its files may be gone then, which is no corruption.
@@ -515,6 +526,16 @@ class Replica:
             campaign(self._clock.monotonic_s())
             self.driver.schedule_drain()
 
+    def abstain(self) -> None:
+        """Do not lead for now; see :meth:`RaftCore.abstain`."""
+        self.driver.guarded(self.core.abstain, self._clock.monotonic_s())
+        self.driver.schedule_drain()
+
+    def resume_candidacy(self) -> None:
+        if not self.may_hide_members:
+            self.driver.guarded(self.core.resume_candidacy, self._clock.monotonic_s())
+            self.driver.schedule_drain()
+
     def expect_campaign(self, late_s: float = 0.0) -> None:
         """Delay the first election of this replica by ``late_s``, and more if the disk is slow."""
         self.driver.update_delays()
@@ -596,7 +617,8 @@ class Replica:
     def _declines_transfer(self, leader: NodeId) -> bool:
         # The leader may have an outdated report, or run a release that reads none.
         is_less_ready = self.readiness.check() is not None and not self.is_loading_on(leader)
-        return is_less_ready or self._space.is_low or self.declines_leadership()
+        is_unfit = self._space.is_low or self._is_impaired()
+        return is_less_ready or is_unfit or self.declines_leadership()
 
     def _admits(self, message: Message) -> bool:
         """The fence between the generations of a recovered group."""

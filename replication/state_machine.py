@@ -102,11 +102,16 @@ class AppliesRuns(Protocol):
 
 
 @runtime_checkable
-class Compacting(Protocol):
-    """A state machine that can let its replicas compact their logs."""
+class RecordsInLog(Protocol):
+    """A state machine whose records stay in the log, and which needs only their headers. So its
+    replicas can remove records, and go on without lost ones."""
 
     @property
-    def allows_repair(self) -> bool:
-        """Whether a damaged segment may be repaired with the batches of another member. Not if
-        these could bring back records that this replica must not have any more."""
+    def first_offset(self) -> Offset:
+        """The records before it are deleted. Later ones may be only in the bucket."""
+        ...
+
+    @property
+    def purged_to(self) -> int:
+        """No member has a batch of an aborted transaction before this offset."""
         ...

@@ -16,10 +16,10 @@ from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.ports import Executor
 from quorumlog.protocol.retention import Retention
 from quorumlog.replication.core.raft import RaftCore
+from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
-from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, Offset
@@ -46,7 +46,7 @@ class Trimmer:
         state_machine: StateMachine,
         saver: StateSaver,
         executor: Executor,
-        reads: DiskReads,
+        reads: ReplicaReads,
         state_index: Callable[[], Index],
         wake: Callable[[], None],
         failed: Callable[[Exception], None],

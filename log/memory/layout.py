@@ -92,6 +92,8 @@ class Layout:
         self.only_append: AppendWork | None = None
         self._handed_out_next = self.next_index
         """The next index on disk after the work that was taken."""
+        self.truncations = 0
+        """Counts them, so that a thread can tell whether bytes that it has read are outdated."""
         self._before_remake: Segment | None = None
         """The segment on disk while a RemakeWork is pending."""
 
@@ -231,6 +233,7 @@ class Layout:
         """
         from_index = before.next_index
         self.only_append, self._usual_end = None, 0
+        self.truncations += 1
         # Searched now, because the first segments may have been removed since ``byte_position`` was
         # found.
         number = self.segment_of_index(from_index)

@@ -49,7 +49,11 @@ class KnownTerms:
     def add_segment(self, sparse: SparseIndex, last_index: int) -> None:
         """Add all batches of the segment that has this index, and ends with ``last_index``."""
         for first in reversed(sparse.first_of_each_term()):
-            self.add(first.term, first.index, last_index)
+            known = range(first.index, last_index + 1)
+            # Terms are unknown only where they change, so at the end of the earlier one.
+            unknown = [each.start for each in sparse.unknown_terms if each.start in known]
+            if (stop := min(unknown, default=known.stop)) > known.start:
+                self.add(first.term, known.start, stop - 1)
             last_index = first.index - 1
 
     def keep(self, indexes: range) -> None:

@@ -4,7 +4,8 @@ Torn tail or corruption? The byte position of the first invalid batch in the las
 
 - At or after the mark (:class:`quorumlog.log.segments.mark.Mark`) it is a *torn tail*, because
   nothing says that it was ever on stable storage. Recovery cuts it.
-- Before the mark it is corruption, and the log does not open.
+- Before the mark it is corruption, and the log does not open. Only a replica opens all the same,
+  because the mark tells where its log ends, and its peers can fill the holes.
 
 Valid batches after an invalid one prove nothing: one flush writes many batches, and a power failure
 may keep any of its sectors. A sealed segment cannot have a torn tail, because all of it was durable
@@ -30,6 +31,7 @@ from quorumlog.log.opening.install import WHOLE_LOG, create_first_segment, finis
 from quorumlog.log.opening.interrupted_operations import finish_interrupted, is_unfinished_segment
 from quorumlog.log.opening.segment_list import LIST_NAME, MIN_LISTED, Listed, load_list, save_list
 from quorumlog.log.segments.cipher import SegmentCipher, check_library
+from quorumlog.log.segments.disk_errors import is_damage
 from quorumlog.log.segments.index_files import build_index, load_index, seal_of
 from quorumlog.log.segments.mark import MARKS_START, Mark, MarkPages
 from quorumlog.log.segments.paths import (
@@ -46,7 +48,7 @@ from quorumlog.log.segments.segment import (
     header_at_mark,
     header_before,
 )
-from quorumlog.log.segments.segment_files import SegmentChanged, SegmentFiles, first_batch_header
+from quorumlog.log.segments.segment_files import SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Clock, Disk, File
@@ -102,6 +104,8 @@ class Recovered:
     report: RecoveryReport
     entries: bytes = b""
     """The list entries of the sealed segments, if the log had to be complete."""
+    damage: Corrupt | None = None
+    """The first damage in the last segment, if the open has found and tolerated some."""
 
 
 def recover(
@@ -253,12 +257,19 @@ def _recover(
         _check_mark(mark, header, last.path)
         if not is_new:
             marks.store_again(file, mark)
-        if mark.is_closed and mark.byte_position == file.size_bytes():
-            end = header_at_mark(mark)
-            report = RecoveryReport(was_closed=True)
-            index = _index_of_closed(disk, file, last.path, header, mark, config)
-        else:
-            end, index, report = _scan_last(file, last, header, mark, config)
+        damage = None
+        try:
+            end, index, report = _read_last(disk, file, last, header, mark, config)
+        except (Corrupt, OSError) as error:
+            # A file that ends before its mark was cut, and may have lost batches after the mark.
+            is_whole = file.size_bytes() >= mark.byte_position
+            if files.index_damaged is None or not (is_damage(error) and is_whole):
+                raise
+            index = files.index_damaged(file, header, mark, config.index_interval_bytes)
+            end, report = _scan_from(
+                file, last, header_at_mark(mark), mark.byte_position, mark, index
+            )
+            damage = _as_corrupt(last.path, error)
         if not report.was_closed and not is_new:
             # A process that ended may have left unsynced data in the page cache, which counts as
             # durable from here on. It is written again before the sync, because after a failed
@@ -268,9 +279,9 @@ def _recover(
             )
             file.sync()
             disk.sync_directory(directory)
-        _fill(
-            last, header, file, end.last_index, file.size_bytes() if report.was_closed else last.end
-        )
+        has_batches = end.last_index >= last.first_index
+        first_batch = files.first_of(file, last.path, header) if has_batches else None
+        last.load(header, None, first_batch, file.size_bytes() if report.was_closed else last.end)
         last.index = index
         first = _check_neighbours(segments, files)
         floor = Index(min(mark.commit_floor, end.next_index - 1))
@@ -282,15 +293,25 @@ def _recover(
         file.close()
         raise
     floor = max(floor, Index(firsts[0] - 1))
-    return Recovered(segments, end, floor, start, file, marks, report, entries)
+    return Recovered(segments, end, floor, start, file, marks, report, entries, damage)
 
 
-def _fill(segment: Segment, header: SegmentHeader, file: File, last_index: int, end: int) -> None:
-    """Load the last segment, whose last batch is ``last_index``."""
-    first = None
-    if last_index >= segment.first_index:
-        first = first_batch_header(file, segment.path, segment.first_index)
-    segment.load(header, None, first, end)
+def _read_last(
+    disk: Disk, file: File, segment: Segment, header: SegmentHeader, mark: Mark, config: LogConfig
+) -> tuple[BatchHeader, SparseIndex, RecoveryReport]:
+    """The header of the last batch, and the index of the last segment. Raises Corrupt."""
+    if mark.is_closed and mark.byte_position == file.size_bytes():
+        index = _index_of_closed(disk, file, segment.path, header, mark, config)
+        return header_at_mark(mark), index, RecoveryReport(was_closed=True)
+    index = SparseIndex(config.index_interval_bytes)
+    end, report = _scan_from(file, segment, header_before(header), DATA_START, mark, index)
+    return end, index, report
+
+
+def _as_corrupt(path: str, error: Corrupt | OSError) -> Corrupt:
+    if isinstance(error, Corrupt):
+        return error
+    return Corrupt(path, DATA_START, "readable batches", f"an error: {error.strerror}")
 
 
 def _check_mark(mark: Mark, header: SegmentHeader, path: str) -> None:
@@ -378,13 +399,13 @@ def _load_header(file: File, path: str, first_index: Index) -> SegmentHeader:
     return header
 
 
-def _scan_last(
-    file: File, segment: Segment, header: SegmentHeader, mark: Mark, config: LogConfig
-) -> tuple[BatchHeader, SparseIndex, RecoveryReport]:
-    """Scan the last segment, set its end, and cut a torn tail. Return the last header."""
-    last = header_before(header)
-    index = SparseIndex(config.index_interval_bytes)
-    scan = Scan(file, DATA_START, last)
+def _scan_from(
+    file: File, segment: Segment, last: BatchHeader, begin: int, mark: Mark, index: SparseIndex
+) -> tuple[BatchHeader, RecoveryReport]:
+    """Scan the last segment from the byte ``begin`` on, where the batch ``last`` ends. Add the
+    batches to ``index``, set the end of the segment, and cut a torn tail. Return the last header.
+    """
+    scan = Scan(file, begin, last)
     for byte_position, found in scan:
         index.add(found, byte_position)
         last = found
@@ -399,7 +420,7 @@ def _scan_last(
     scanned_bytes = scan.byte_position - DATA_START
     end = scan.byte_position if scan.damage is None else end_of_data(file, scan.byte_position)
     if end == scan.byte_position:
-        return last, index, RecoveryReport(scanned_bytes=scanned_bytes)
+        return last, RecoveryReport(scanned_bytes=scanned_bytes)
     report = RecoveryReport(
         cut_bytes=end - scan.byte_position,
         cut_batches=count_intact_headers(file, scan.byte_position, end),
@@ -407,4 +428,4 @@ def _scan_last(
         scanned_bytes=scanned_bytes,
     )
     file.truncate(scan.byte_position)
-    return last, index, report
+    return last, report

@@ -140,7 +140,8 @@ class Lookup:
 
     def load_terms(self, index: int) -> None:
         """Let the layout keep the terms of the sealed segment with batch ``index``. Does nothing if
-        the list of segments changes meanwhile, as it does with each truncation."""
+        the list of segments changes meanwhile, as it does with each truncation. Raises Corrupt if
+        the term of that batch is unknown."""
         segments = self._layout.segments
         opened, segment, last_index, sparse = self._open_at(index)
         with opened:
@@ -148,6 +149,9 @@ class Lookup:
         with self._state.lock:
             if self._layout.segments is segments:
                 self._layout.keep_terms(segment, sparse)
+        if sparse.term_at(index) is None:
+            near = sparse.at_index(index).byte_position
+            raise Corrupt(segment.path, near, f"the term of batch {index}", "a destroyed header")
 
     def index_of(self, segment: Segment, last_index: int) -> SparseIndex:
         """The sparse index of a sealed segment that will not be removed or replaced.

@@ -98,6 +98,7 @@ class LogView:
 
         Raises:
             IndexOutOfRange: ``index`` is not in ``[start_index - 1, last_index]``.
+            Corrupt: the header of the batch is destroyed, and its neighbours have different terms.
         """
         while True:
             with self._state.lock:
@@ -111,7 +112,9 @@ class LogView:
                 if index < first.first_index:
                     return first.header.prev_term
                 sparse = layout.segments[layout.segment_of_index(index)].index
-                term = layout.terms.at(index) if sparse is None else sparse.at_index(index).term
+                term = None if sparse is None else sparse.term_at(index)
+                if term is None:
+                    term = layout.terms.at(index)
                 if term is not None:
                     return Term(term)
             # If the start of the log has passed this index in the meantime, the next round finds it
@@ -529,10 +532,11 @@ class LogView:
             return end - in_tail_bytes, sparse.until(index)
         if index == segment.first_index:
             return DATA_START, sparse.until(index)
-        opened, where = self._lookup.at_index(index)
+        # By the batch before it, because the header of one that is to be removed may be destroyed.
+        opened, where = self._lookup.at_index(index - 1)
         with opened:
-            byte_position, _ = next(read_headers(opened, where))
-        return byte_position, sparse.until(index)
+            byte_position, before = next(read_headers(opened, where))
+        return byte_position + before.size_bytes, sparse.until(index)
 
     def _from_tail(self, index: int, last_index: int, max_bytes: int) -> list[Batch]:
         """Batches in memory from ``index`` on. Empty if ``index`` is only in the files."""

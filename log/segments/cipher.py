@@ -281,6 +281,21 @@ class SegmentCipher:
         return encrypted
 
 
+def next_generation(ring: "KeyRing | None", header: SegmentHeader) -> SegmentHeader:
+    """The header for a changed copy of a segment, whose batches stay encrypted as they are.
+
+    Raises:
+        WrongKey: the ring does not have the key of the segment.
+    """
+    changed, stamp = replace(header, generation=header.generation + 1), header.key
+    if stamp is None:
+        return changed
+    for key in [] if ring is None else ring._keys_named(stamp.key_id):
+        if _derived(key, header)[1] == stamp.tag:
+            return replace(changed, key=replace(stamp, tag=_derived(key, changed)[1]))
+    raise WrongKey(f"the key ring lacks the key {stamp.key_id!r} of segment {header.first_index}")
+
+
 def plain_header(stored: BatchHeader) -> BatchHeader:
     """The header of the plain batch, as far as it is known without the key.
 

@@ -2,11 +2,23 @@
 
 import errno
 
-from quorumlog.errors import DiskFull
+from quorumlog.errors import Corrupt, DiskFull, StorageError
 from quorumlog.signal_handlers import is_from_handler
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
+
+
+class Unreadable(StorageError):
+    """The disk has failed to read the segment ``file``."""
+
+    file = ""
+
+
+def is_damage(error: BaseException) -> bool:
+    """Whether ``error`` says that stored bytes are wrong, or that the disk cannot read them."""
+    is_bad_sector = isinstance(error, OSError) and error.errno == errno.EIO
+    return is_bad_sector or isinstance(error, Corrupt)
 
 
 def is_full(error: OSError) -> bool:

@@ -1,9 +1,11 @@
 """The files of sparse indexes. Each is next to its segment, and can be rebuilt from it."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
+from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import index_path_of, positions_path_of, times_path_of
 from quorumlog.log.segments.scan import walk_headers
 from quorumlog.log.segments.segment import DATA_START
@@ -12,6 +14,10 @@ from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index,
 from quorumlog.ports import Disk, File
 
 _REBUILD_CHUNK_BYTES: Final = 64 * 1024
+
+IndexDamaged = Callable[[File, SegmentHeader, Mark, int], SparseIndex]
+"""Builds the index of a damaged segment from its file, its header, its mark and the interval. The
+index ends at the mark. See :func:`quorumlog.log.holes.finding.index_around_holes`."""
 
 
 def seal_of(header: SegmentHeader, last_index: int, end: int) -> Seal:
@@ -52,6 +58,8 @@ def build_index(
 
 def write_index(disk: Disk, segment_path: str, index: SparseIndex, seal: Seal) -> None:
     """Write the index file of a segment. It is not synced, because it can be rebuilt."""
+    if index.is_partial:
+        return
     file = disk.open(index_path_of(segment_path), create=True)
     try:
         encoded = index.encode(seal)

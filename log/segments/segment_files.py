@@ -15,15 +15,23 @@ from quorumlog.log.format.batch import HEADER_SIZE, BatchHeader
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import (
     IgnoredOSErrors,
+    Unreadable,
+    is_damage,
     is_interruption,
     lacks_descriptor,
     shortage_of,
 )
-from quorumlog.log.segments.index_files import build_index, load_index, seal_of, write_index
+from quorumlog.log.segments.index_files import (
+    IndexDamaged,
+    build_index,
+    load_index,
+    seal_of,
+    write_index,
+)
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import positions_path_of
 from quorumlog.log.segments.scan import header_at
-from quorumlog.log.segments.segment import DATA_START, Segment
+from quorumlog.log.segments.segment import DATA_START, Segment, header_before
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import Entry, Seal, SparseIndex
 from quorumlog.ports import Disk, File
@@ -146,7 +154,10 @@ class SegmentFiles:
         limit: int,
         index_interval_bytes: int,
         keys: "KeyRing | None" = None,
+        index_damaged: IndexDamaged | None = None,
     ) -> None:
+        """With ``index_damaged``, a damaged batch does not hide the others of its segment."""
+        self.index_damaged = index_damaged
         self.disk = disk
         self.keys = keys
         self._limit = limit
@@ -222,6 +233,16 @@ class SegmentFiles:
             index = opened.index = self._load_index(opened, last_index)
             self.keep_warm(opened)
         return index
+
+    def first_of(self, file: File, path: str, header: SegmentHeader) -> BatchHeader:
+        """The header of the first batch of a segment. If damage is tolerated, the term and the time
+        of a destroyed one are those of the batch before it."""
+        try:
+            return first_batch_header(file, path, header.first_index)
+        except (Corrupt, OSError) as error:
+            if self.index_damaged is None or not is_damage(error):
+                raise
+            return header_before(header)
 
     def open_positions(self, opened: OpenSegment) -> File:
         """Open the position file of an acquired segment, to be closed with it. Raises OSError."""
@@ -356,7 +377,7 @@ class SegmentFiles:
         """Load a sealed segment."""
         file = opened.file
         mark = MarkPages().load(file)
-        first = first_batch_header(file, segment.path, segment.first_index)
+        first = self.first_of(file, segment.path, opened.header)
         end = file.size_bytes()
         with self._lock:
             # Only once, because afterwards the owner may truncate it.
@@ -382,9 +403,17 @@ class SegmentFiles:
         return index
 
     def _rebuild(self, opened: OpenSegment, seal: Seal) -> SparseIndex:
-        index, end = build_index(
-            opened.file, opened.path, seal.first_index, seal.last_index, self._interval_bytes
-        )
+        try:
+            index, end = build_index(
+                opened.file, opened.path, seal.first_index, seal.last_index, self._interval_bytes
+            )
+        except (Corrupt, OSError) as error:
+            if self.index_damaged is None or not is_damage(error):
+                raise
+            mark = MarkPages().load(opened.file)
+            if mark is None or mark.index != seal.last_index:
+                raise
+            return self.index_damaged(opened.file, opened.header, mark, self._interval_bytes)
         if end != seal.end:
             raise Corrupt(opened.path, end, "the end of the file", f"{seal.end - end} more bytes")
         return index
@@ -395,7 +424,9 @@ def unreadable(path: str, error: OSError) -> StorageError:
         raise error
     if lacks_descriptor(error):
         return DiskFull(f"{path} cannot be read: {shortage_of(error)}")
-    return StorageError(f"{path} cannot be read ({error.strerror or error}): check the disk")
+    failure = Unreadable(f"{path} cannot be read ({error.strerror or error}): check the disk")
+    failure.file = path
+    return failure
 
 
 def first_batch_header(file: File, path: str, first_index: int) -> BatchHeader:

@@ -67,15 +67,22 @@ class Entry:
 
 
 class SparseIndex:
-    """The entries of one segment, in order. One thread at a time changes it."""
+    """The entries of one segment, in order. One thread at a time changes it.
 
-    __slots__ = ("_columns", "_interval_bytes", "due_byte_position")
+    Attributes:
+        is_partial: it was built around destroyed batch headers, so it is not saved.
+        unknown_terms: the indexes among those whose terms do not follow from their neighbours.
+    """
+
+    __slots__ = ("_columns", "_interval_bytes", "due_byte_position", "is_partial", "unknown_terms")
 
     def __init__(self, interval_bytes: int) -> None:
         self._interval_bytes = interval_bytes
         self._columns = tuple(array("Q") for _ in range(_COLUMNS))
         self.due_byte_position = 0
         """A batch from here on needs an entry, even if it has the term of the last one."""
+        self.is_partial = False
+        self.unknown_terms: tuple[range, ...] = ()
 
     def __len__(self) -> int:
         return len(self._columns[0])
@@ -103,6 +110,29 @@ class SparseIndex:
             column.append(number)
         self.due_byte_position = byte_position + self._interval_bytes
 
+    def insert(self, header: BatchHeader, byte_position: int) -> bool:
+        """Give an earlier batch an entry. Returns False if it has one."""
+        at = bisect_left(self._columns[0], header.index)
+        if at < len(self) and self._columns[0][at] == header.index:
+            return False
+        entry = (header.index, byte_position, header.base_offset, header.timestamp_ms, header.term)
+        for column, number in zip(self._columns, entry, strict=True):
+            column.insert(at, number)
+        return True
+
+    def skip(self, indexes: range, *, are_terms_known: bool) -> None:
+        """The headers of the next batches are destroyed. The batch after them gets an entry,
+        because no reader can walk to it."""
+        self.is_partial, self.due_byte_position = True, 0
+        if not are_terms_known:
+            self.unknown_terms += (indexes,)
+
+    def term_at(self, index: int) -> int | None:
+        """The term of batch ``index``, or None if it is unknown."""
+        if self.unknown_terms and any(index in each for each in self.unknown_terms):
+            return None
+        return self.at_index(index).term
+
     def until(self, index: int) -> "SparseIndex":
         """A copy without the entries from ``index`` on."""
         copy = SparseIndex(self._interval_bytes)
@@ -110,6 +140,14 @@ class SparseIndex:
         copy._columns = tuple(column[:length] for column in self._columns)
         if length:
             copy.due_byte_position = copy._columns[1][-1] + self._interval_bytes
+        copy.is_partial = self.is_partial
+        copy.unknown_terms = tuple(
+            range(each.start, min(each.stop, index))
+            for each in self.unknown_terms
+            if each.start < index
+        )
+        if self.is_partial:
+            copy.due_byte_position = 0
         return copy
 
     def at_index(self, index: int) -> Entry:

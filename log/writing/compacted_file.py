@@ -16,7 +16,7 @@ from quorumlog.log.segments.segment import DATA_START, reserve_segment
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
 from quorumlog.log.throttle import Throttle
 from quorumlog.ports import Disk
-from quorumlog.types import Index
+from quorumlog.types import Buffer, Index
 
 _BUFFER_BYTES: Final = 1024 * 1024
 
@@ -69,7 +69,11 @@ class CompactedFile:
         # Copied, because otherwise a few remaining small batches would keep each MiB that was read
         # in memory.
         self._buffer += batch.head
-        self._buffer += batch.body
+        self.append_bytes(batch.body)
+
+    def append_bytes(self, data: Buffer) -> None:
+        """As ``append``, for any part of a segment."""
+        self._buffer += data
         if len(self._buffer) >= _BUFFER_BYTES:
             self._write()
 

@@ -2,7 +2,8 @@
 start."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from threading import Lock
 from typing import TypeVar
@@ -91,6 +92,13 @@ class Flusher:
         with self._lock:
             self._state.check_usable()
             self._guarded(Presence.check, self.presence)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """No flush runs during the block. Raises LogFenced, Closed."""
+        with self._lock:
+            self._state.check_usable()
+            yield
 
     def check_from_cache(self) -> bool:
         """See :meth:`quorumlog.log.log.Log.check_from_cache`."""

@@ -21,7 +21,6 @@ from quorumlog.replication.catch_up.messages import (
 )
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
-from quorumlog.replication.catch_up.recovery import Recovery
 from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
@@ -30,6 +29,7 @@ from quorumlog.types import Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
+    from quorumlog.replication.catch_up import recovery, rejoin
 
 _log = get_logger(__name__)
 
@@ -75,14 +75,15 @@ class CatchUp:
         self._marker_removal: asyncio.Future[None] | None = None
         self._closed = False
         self._sender = StateSender(replica.group, replica.state_for_peer, self._send_chunk)
+        self._recovery: recovery.Recovery | rejoin.Rejoin | None = None
+        # Both are imported here, because a lone node never needs them.
         if removed_at is not None:
-            # Imported here, because a lone node is never removed.
             from quorumlog.replication.catch_up.rejoin import Rejoin
 
-            self._recovery: Recovery | Rejoin = Rejoin(
-                node_id, replica, removed_at, self._on_recovered
-            )
-        else:
+            self._recovery = Rejoin(node_id, replica, removed_at, self._on_recovered)
+        elif replica.core.recovering:
+            from quorumlog.replication.catch_up.recovery import Recovery
+
             self._recovery = Recovery(
                 node_id,
                 replica,
@@ -118,7 +119,8 @@ class CatchUp:
             if core.leader_id == sender:
                 self._receiver.take(sender, message)
         elif isinstance(message, EndAnswer):
-            self._recovery.handle_answer(message)
+            if self._recovery is not None:
+                self._recovery.handle_answer(message)
         elif isinstance(message, ChunkAnswer):
             if core.leadership is not None:
                 self._sender.handle_answer(sender, message, core.term, self._clock.monotonic_s())
@@ -139,7 +141,7 @@ class CatchUp:
             behind = leadership.behind_start
         if behind or self._sender.is_active:
             self._sender.poll(behind, core.term, self._clock.monotonic_s())
-        if core.recovering:
+        if core.recovering and self._recovery is not None:
             self._recovery.poll(self._clock.monotonic_s())
 
     async def close(self) -> None:

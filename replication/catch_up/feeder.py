@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
+from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, Unavailable
 from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.log.log import Log
 from quorumlog.replication.catch_up.owner import Owner
@@ -18,6 +18,7 @@ MAX_READ_BYTES: Final = 64 * 1024
 do not wait long behind it in an event loop, on a connection or for a disk."""
 
 _RETRY_S: Final = 0.01
+_DAMAGED_RETRY_S: Final = 0.25
 
 
 class Feeder:
@@ -62,7 +63,7 @@ class Feeder:
         """The requested batches, or the first of them. Nothing if they are not available any more.
 
         Raises:
-            Corrupt, StorageError.
+            StorageError: no repair helps, and no other replica has taken over.
         """
         replica = self._replica
         max_bytes = request.max_bytes
@@ -80,6 +81,9 @@ class Feeder:
         except (Closed, LogFenced, IndexOutOfRange):
             # The core asks again at once, until it notices that the batches are gone.
             await self._wait(_RETRY_S)
+            return []
+        except (Corrupt, Unavailable):
+            await self._wait(_DAMAGED_RETRY_S)  # for the repair, or for another leader
             return []
         if is_paced:
             # A batch is always read as a whole, even if it is larger. Then later reads wait longer.

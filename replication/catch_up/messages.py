@@ -2,7 +2,8 @@
 
 One byte for the type, then the fields, little-endian. The types start at 64; lower ones are those
 of the core (:mod:`quorumlog.replication.wire`). Messages 68 and 69 belong to no term, and any two
-replicas may exchange them. Types from 70 on are in :mod:`.clean_points`.
+replicas may exchange them. They serve only repairs with nodes before release 0.8. Types from 70 on
+are in :mod:`.clean_points`, and 80 and 81 in :mod:`quorumlog.replication.repair.messages`.
 
 ====  ============  =============================================================================
 type  message       fields
@@ -34,6 +35,8 @@ _END_QUESTION: Final = 66
 _END_ANSWER: Final = 67
 _BATCH_QUESTION: Final = 68
 _BATCH_ANSWER: Final = 69
+COPY_QUESTION: Final = 80
+COPY_ANSWER: Final = 81
 
 _CHUNK_FIELDS = struct.Struct("<BQQIII")
 _QUESTION_FIELDS = struct.Struct("<BQQ")
@@ -144,8 +147,9 @@ def decode_repair_message(payload: Buffer) -> RepairMessage:
 
 
 def is_repair_message(payload: Buffer) -> bool:
-    """Whether :func:`decode_repair_message` has to decode ``payload``, not :func:`decode`."""
-    return len(payload) > 0 and payload[0] in (_BATCH_QUESTION, _BATCH_ANSWER)
+    """Whether ``payload`` belongs to a repair, in the way of this release or of an earlier one."""
+    kinds = (_BATCH_QUESTION, _BATCH_ANSWER, COPY_QUESTION, COPY_ANSWER)
+    return len(payload) > 0 and payload[0] in kinds
 
 
 def encode(message: CatchUpMessage) -> bytes:

@@ -10,7 +10,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.core.raft import RaftCore
-from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 
@@ -21,7 +21,7 @@ class Owner(Protocol):
     group: RaftGroupId
     core: RaftCore
     log: Log
-    reads: DiskReads
+    reads: ReplicaReads
 
     @property
     def serving(self) -> bool: ...

@@ -2,7 +2,7 @@
 
 ``<group>`` is renamed to ``<group>.damaged-<n>`` and kept. Before that, the new directory is
 completed under the name ``<group>.new``, with the same term and vote and a file ``recovering``: the
-replica has lost batches that it acknowledged, so it grants only weak votes and is no candidate
+replica has lost batches that it acknowledged, so it is no candidate and may grant only weak votes
 until it has them again (:mod:`quorumlog.replication.catch_up.recovery`). Renaming ``<group>`` is
 the commit point: before it nothing has changed, and after it the next open completes the rest. If
 ``<group>`` is missing entirely, the new directory is created under the name ``<group>.begun``.
@@ -22,6 +22,7 @@ offset  size  field     meaning
                         (:mod:`~quorumlog.replication.catch_up.replica_removal`), which has
                         committed everything through this index without it
 32      l     reason    what was damaged, UTF-8
+32+l    16    end       only if it is known: term and index of the last batch of the former log
 ======  ====  ========  ========================================================================
 """
 
@@ -40,6 +41,7 @@ from quorumlog.log.segments.paths import QUARANTINE_INFIX, first_indexes_of, par
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import decode_segment_header
 from quorumlog.ports import Disk
+from quorumlog.types import Index, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -62,6 +64,7 @@ _MAX_REASON_BYTES: Final = 1000
 _MAGIC = b"QLR\x01"
 _START = struct.Struct("<4sI")
 _HEAD = struct.Struct("<QIIQ")
+_END = struct.Struct("<QQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,10 +75,13 @@ class ResyncMarker:
     number: int
     reason: str
     settled_index: int = 0
+    former_end: tuple[Term, Index] | None = None
 
     def encode(self) -> bytes:
-        raw = self.reason.encode()[:_MAX_REASON_BYTES]
-        checked = _HEAD.pack(self.began_ms, self.number, len(raw), self.settled_index) + raw
+        # Earlier releases ignore the end, but read no more than the longest reason.
+        end = b"" if self.former_end is None else _END.pack(*self.former_end)
+        raw = self.reason.encode()[: _MAX_REASON_BYTES - len(end)]
+        checked = _HEAD.pack(self.began_ms, self.number, len(raw), self.settled_index) + raw + end
         return _START.pack(_MAGIC, crc32c(checked)) + checked
 
 
@@ -87,6 +93,7 @@ def start_resync(
     fallback: HardState | None = None,
     *,
     has_own_votes: bool = True,
+    former_end: tuple[Term, Index] | None = None,
 ) -> str | None:
     """Replace ``directory``, which must not be open, with an empty one. Durable when it returns.
     Blocks.
@@ -95,6 +102,8 @@ def start_resync(
         fallback: used if term and vote are lost: a term in which the replica did not vote
             (:mod:`quorumlog.replication.group_list`). None: no such term is known.
         has_own_votes: False if ``directory`` is a copy, with the term and vote of another replica.
+        former_end: term and index of a batch that is not before any that the replica has ever
+            acknowledged, or None. It lets the replica grant full votes while it recovers.
 
     Returns:
         The path of the quarantined directory; None: there was none.
@@ -109,7 +118,7 @@ def start_resync(
     if not disk.exists(directory):
         # Not `.new`: while the directory is missing, even an unfinished one would be renamed to it.
         begun = directory + _BEGUN_SUFFIX
-        _create_directory(disk, begun, hard_state, ResyncMarker(now_ms, 0, reason))
+        _create_directory(disk, begun, hard_state, ResyncMarker(now_ms, 0, reason, 0, former_end))
         _move_into_place(disk, begun, directory)
         return None
     kept = quarantined_directories(disk, directory)
@@ -119,7 +128,8 @@ def start_resync(
             "directories, and restart quorumlog"
         )
     number, target = next_quarantine(disk, directory)
-    replace_directory(disk, directory, target, ResyncMarker(now_ms, number, reason), hard_state)
+    marker = ResyncMarker(now_ms, number, reason, 0, former_end)
+    replace_directory(disk, directory, target, marker, hard_state)
     return target
 
 
@@ -306,7 +316,11 @@ def read_marker(disk: Disk, directory: str) -> ResyncMarker | None:
         return None
     began_ms, number, length, settled_index = _HEAD.unpack_from(checked)
     reason = checked[_HEAD.size : _HEAD.size + length].decode(errors="replace")
-    return ResyncMarker(began_ms, number, reason, settled_index)
+    rest, former_end = checked[_HEAD.size + length :], None
+    if len(rest) == _END.size:
+        term, index = _END.unpack(rest)
+        former_end = Term(term), Index(index)
+    return ResyncMarker(began_ms, number, reason, settled_index, former_end)
 
 
 def _check_has_header(disk: Disk, path: str) -> None:

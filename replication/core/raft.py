@@ -65,7 +65,6 @@ class RaftCore:
         "_election_at",
         "_election_timeout_s",
         "_end",
-        "_former_end",
         "_has_deferred_election",
         "_is_saving_vote",
         "_log",
@@ -84,6 +83,7 @@ class RaftCore:
         "commit_index",
         "disk_delay_s",
         "durable_index",
+        "former_end",
         "has_unfinished_work",
         "leader_commit_index",
         "leader_id",
@@ -153,7 +153,7 @@ class RaftCore:
         self.commit_index = Index(max(commit_index, log.start_index - 1))
         self.recovering = recovering
         """Until :meth:`recovered`, it starts no elections, and its votes may be weak."""
-        self._former_end = former_end
+        self.former_end = former_end
         self.abstains = False
         """It starts no elections, from :meth:`abstain` until :meth:`resume_candidacy`."""
         self._node_id = node_id
@@ -228,7 +228,7 @@ class RaftCore:
         """The log has, durably, every batch that this member ever acknowledged. All its votes count
         in full again, and it may be a candidate."""
         self.recovering = False
-        self._former_end = None
+        self.former_end = None
         self.outbox.events.append(Recovered())
 
     @property
@@ -704,7 +704,7 @@ class RaftCore:
 
         A vote compares only the ends of two logs, so it does not need the lost batches.
         """
-        former_end = self._former_end
+        former_end = self.former_end
         return former_end is not None and (request.last_term, request.last_index) >= former_end
 
     def _defer_election(self, now: float) -> None:

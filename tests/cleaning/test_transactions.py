@@ -153,7 +153,7 @@ async def test_aborts_are_remembered_until_every_replica_has_purged_them(failure
         (warning,) = (each for each in events if each["event"] == "aborted_records_not_purged")
         assert warning["nodes"] == ["c"]
         assert cluster.nodes["a"].controller.purge_waits_for(cluster.replica()) == ["c"]
-        assert not cluster.replica().state_machine.allows_repair
+        assert cluster.replica().state_machine.purged_to == 0
         with pytest.raises(Overloaded, match="check that all its replicas are up"):
             await one.send(b"refused")
         if failure == "down":

@@ -232,7 +232,7 @@ def rot(cluster: Cluster, node: NodeId, segment: int) -> None:
 
 
 def report_damage(cluster: Cluster, node: NodeId) -> None:
-    """Report corruption as a reader in the process of ``node`` would."""
+    """Report corruption that is in no segment, so that no single batches can be repaired."""
     host, process = cluster.hosts[node], cluster.wire.processes[node]
     process.context().run(host.report_damage, GROUP, Corrupt("file", 1, "this", "that"))
 
@@ -253,9 +253,9 @@ def has_recovered(cluster: Cluster, node: NodeId, leader: Replica) -> bool:
 async def test_a_log_found_corrupt_at_open_is_quarantined_and_copied_again() -> None:
     cluster, leader = await cluster_with()
     lost = follower_of(cluster, leader)
-    # After a crash the last segment is read.
+    # Without the marks, nothing tells where the log ends.
     cluster.power_cut(lost)
-    rot(cluster, lost, -1)
+    cluster.disks[lost].zero(segments_on(cluster, lost)[-1], 0, DATA_START)
     term = leader.core.term
     await cluster.open_node(lost)
     again = replica_on(cluster, lost)
@@ -292,31 +292,14 @@ async def test_a_leader_that_finds_corruption_steps_down_and_resyncs() -> None:
 
 @pytest.mark.long
 @simulated
-async def test_a_leader_that_finds_corruption_while_reading_for_a_follower_resyncs() -> None:
-    cluster, leader = await cluster_with(5)
-    lost = follower_of(cluster, leader)
-    cluster.wire.cut.add(lost)
-    for number in range(60):
-        await leader.propose(draft(b"more %d/" % number + bytes(300)))
-    node = cluster.node_of(leader)
-    for segment in range(1, len(segments_on(cluster, node)) - 1):
-        rot(cluster, node, segment)
-    cluster.wire.cut.clear()
-    await until(lambda: leader.failure is not None)
-    del cluster.replicas[node]
-    new = await cluster.leader()
-    await until(lambda: has_recovered(cluster, node, new) and has_recovered(cluster, lost, new))
-    await cluster.close()
-
-
-@pytest.mark.long
-@simulated
 async def test_a_resyncing_replica_does_not_elect_one_intact_replica_of_three() -> None:
     cluster, leader = await cluster_with()
     lost = follower_of(cluster, leader)
-    report_damage(cluster, lost)
-    await until(lambda: replica_on(cluster, lost).core.recovering)
+    # It does not know where its log has ended.
+    cluster.power_cut(lost)
+    cluster.disks[lost].remove_directory(f"groups/{GROUP}")
     cluster.wire.cut.add(lost)
+    await cluster.open_node(lost)
     await until(lambda: leader.serving)
     third = next(n for n in cluster.nodes if n not in (lost, cluster.node_of(leader)))
     await leader.propose(draft(b"the two others have this"))

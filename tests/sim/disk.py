@@ -24,6 +24,8 @@ from quorumlog.ports import Space
 from quorumlog.types import Buffer
 from sim.disk_model import Directory, Inode
 
+PAGE_BYTES = 4096
+
 
 class SimulatedCrash(BaseException):
     """The machine lost power before this call. A BaseException, so that no code handles it."""
@@ -45,6 +47,8 @@ class SimFile:
     def read_at(self, position: int, size_bytes: int) -> bytes:
         self._before("read")
         self._disk.before_read(self._path)
+        if self._inode.bad_pages and self._bad_pages_in(position, size_bytes):
+            raise _error(errno.EIO, self._path)
         data = bytes(memoryview(self._inode.data)[position : position + size_bytes])
         self._disk.read_bytes += len(data)
         return data
@@ -61,7 +65,16 @@ class SimFile:
         if free is not None and grown > free:
             self._write_prefix(position, data, max(len(data) - grown + free, 0))
             raise _error(errno.ENOSPC, self._path)
+        for page in self._bad_pages_in(position, len(data)):
+            # The kernel has to read a page of which only a part is written.
+            if not position <= page * PAGE_BYTES <= position + len(data) - PAGE_BYTES:
+                raise _error(errno.EIO, self._path)
+            self._inode.bad_pages.remove(page)
         self._inode.write(position, data)
+
+    def _bad_pages_in(self, position: int, size_bytes: int) -> list[int]:
+        pages = range(position // PAGE_BYTES, -(-(position + size_bytes) // PAGE_BYTES))
+        return [page for page in self._inode.bad_pages if page in pages]
 
     def allocate(self, size_bytes: int) -> None:
         self._before("allocate")
@@ -185,6 +198,15 @@ class SimDisk:
         """Flip a bit of the durable and of the present content."""
         inode = self._inode(path)
         inode.data[position] ^= 1 << bit
+
+    def zero(self, path: str, position: int, size_bytes: int) -> None:
+        """Replace bytes of the durable and of the present content by zeros."""
+        data = self._inode(path).data
+        data[position : position + size_bytes] = bytes(len(data[position : position + size_bytes]))
+
+    def spoil_page(self, path: str, position: int) -> None:
+        """Let reads of the page with this byte fail from now on."""
+        self._inode(path).bad_pages.add(position // PAGE_BYTES)
 
     def kill(self) -> None:
         """End the process, but not the machine. All handles and locks end, and no data is lost."""

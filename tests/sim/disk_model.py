@@ -23,7 +23,7 @@ class Overwrite:
 class Inode:
     """The present data of a file, and the changes since its durable state."""
 
-    __slots__ = ("changed", "data", "durable_size", "lost", "overwrites")
+    __slots__ = ("bad_pages", "changed", "data", "durable_size", "lost", "overwrites")
 
     def __init__(self, created: int = 0) -> None:
         """``created`` is the version of the directory when the file was created."""
@@ -34,6 +34,8 @@ class Inode:
         self.overwrites: list[Overwrite] = []
         self.lost: dict[int, bytes] = {}
         """The durable data of sectors whose newer data was dropped by a failed sync."""
+        self.bad_pages: set[int] = set()
+        """The numbers of the pages that give an error, until all of their bytes are written."""
 
     def write(self, position: int, buffer: Buffer) -> None:
         self.changed += 1

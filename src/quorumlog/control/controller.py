@@ -88,6 +88,7 @@ from quorumlog.tiering.uploads import UploadReconciler
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.control.partition_contents import PartitionContents
     from quorumlog.control.placement.balance import BalanceReconciler
     from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
@@ -295,6 +296,12 @@ class Controller:
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
+        self._host.log_contents = self._log_contents
+
+    def _log_contents(self) -> "PartitionContents":
+        from quorumlog.control.partition_contents import PartitionContents  # only for repairs
+
+        return PartitionContents(self.metadata, self.bucket_reader, self._key_indexes)
 
     def _complete_usage(self, usage: Usage, topic: RaftGroupId | None) -> Usage:
         with_transactions = tuple(

@@ -5,6 +5,7 @@ builds its own from its log, and keeps it in a *store*, which is a directory nam
 partition's Raft group. The reconciler runs on every node, for leaders and followers alike.
 """
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
@@ -131,6 +132,7 @@ class KeyIndexReconciler:
         self._reader = reader
         self._positions: PositionFiles | None = None
         self._pages = KeyPages()
+        self._lock = asyncio.Lock()
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
         """The Raft groups that have a store on disk; None: the directory was not listed yet."""
@@ -153,6 +155,17 @@ class KeyIndexReconciler:
 
         Returns the seconds until the next call, or None if no partition here needs an index.
         """
+        async with self._lock:
+            return await self._reconcile()
+
+    async def discard(self, group: RaftGroupId) -> None:
+        """Delete the index of a closed replica. It is built again when the replica is open."""
+        async with self._lock:
+            if (index := self.indexes.pop(group, None)) is not None:
+                await index.close()
+            await self._executor.run(partial(self._stores.remove, group))
+
+    async def _reconcile(self) -> float | None:
         assigned = {
             partition.group
             for topic, partition in self._metadata.groups_of(self._node_id)

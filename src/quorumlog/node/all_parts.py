@@ -37,6 +37,7 @@ import quorumlog.cleaning.producer_memory
 import quorumlog.client.consuming.offset_lists
 import quorumlog.client.routing.kept_streams
 import quorumlog.control.leaders.drain
+import quorumlog.control.partition_contents
 import quorumlog.control.placement.balance
 import quorumlog.control.placement.growth
 import quorumlog.control.placement.replacement
@@ -67,9 +68,10 @@ import quorumlog.partition.transaction_state
 import quorumlog.permissions.passwords
 import quorumlog.protocol.deleted_events
 import quorumlog.protocol.table_results
+import quorumlog.replication.catch_up.recovery
 import quorumlog.replication.catch_up.rejoin
-import quorumlog.replication.catch_up.segment_repair
 import quorumlog.replication.catch_up.takeover
+import quorumlog.replication.repair.repairs
 import quorumlog.status.reports.copies
 import quorumlog.tables.restoring
 import quorumlog.tiering.erasure

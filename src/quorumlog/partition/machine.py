@@ -131,11 +131,8 @@ class PartitionMachine:
         return self.compaction != NOT_COMPACTED or self.transactions.purge != NOT_PURGED
 
     @property
-    def allows_repair(self) -> bool:
-        """Another member may have records whose tombstones are removed here. During a purge, it may
-        have aborted batches that this replica has reported as removed."""
-        purge = self.transactions.purge
-        return self.compaction == NOT_COMPACTED and purge.purged_to >= purge.purge_to
+    def purged_to(self) -> int:
+        return self.transactions.purge.purged_to
 
     @property
     def latest_client_state(self) -> ClientState:

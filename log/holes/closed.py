@@ -1,0 +1,240 @@
+"""The changes of a repair that need a closed log: a new file for a segment, and a new header.
+
+Each of them is atomic. Everything blocks.
+"""
+
+import errno
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from threading import Event
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.errors import Corrupt, ProtocolError
+from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, decode_header
+from quorumlog.log.holes.finding import Hole, with_one_bit_flipped
+from quorumlog.log.inspection.damage import ORIGIN, Point
+from quorumlog.log.inspection.examined import point_at
+from quorumlog.log.inspection.survey import SafeReader
+from quorumlog.log.segments.cipher import SegmentCipher, next_generation
+from quorumlog.log.segments.disk_errors import is_damage
+from quorumlog.log.segments.mark import MARKS_START, Mark, MarkPages
+from quorumlog.log.segments.paths import (
+    first_index_of_index,
+    first_indexes_of,
+    index_path_of,
+    parent_of,
+    remade_name,
+    segment_name,
+)
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_header import (
+    HEADER_BYTES,
+    SegmentHeader,
+    decode_segment_header,
+    read_header,
+)
+from quorumlog.log.segments.sparse_index import Seal, decode_seal, read_index
+from quorumlog.log.throttle import Throttle
+from quorumlog.log.writing.compacted_file import CompactedFile, remove_attempts
+from quorumlog.ports import Clock, Disk
+from quorumlog.types import Index
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+_COPY_BYTES: Final = 1024 * 1024
+_UNPACED: Final = 1 << 62
+
+MAX_UNREADABLE_BYTES: Final = 1024 * 1024
+"""A segment with more unreadable bytes than this is not copied. The disk may fail only for now, and
+the copy would have zeros in their place."""
+
+
+def rewrite_segment(
+    disk: Disk,
+    path: str,
+    replacements: Sequence[tuple[Hole, bytes]],
+    keys: "KeyRing | None",
+    clock: Clock,
+) -> None:
+    """Copy a segment, with bytes of any size in the place of some holes, which are in order.
+    The next open puts the copy in place, as it does after an interrupted compaction.
+
+    Raises:
+        StorageError, OSError: the segment is unchanged.
+    """
+    directory = parent_of(path)
+    remove_attempts(disk, directory)
+    with closing(disk.open_readonly(path)) as source:
+        reader = SafeReader(source, lambda size_bytes: None)
+        header = decode_segment_header(reader.read_at(0, HEADER_BYTES), path)
+        mark = MarkPages().load(reader)
+        last, _ = replacements[-1]
+        if mark is None or mark.byte_position < last.end:
+            raise Corrupt(path, MARKS_START, f"a mark after byte {last.end}", f"{mark}")
+        throttle = Throttle(_UNPACED, clock, Event())
+        new_header = next_generation(keys, header)
+        target = CompactedFile(disk, directory, new_header, Index(mark.index + 1), throttle)
+        try:
+            copied = DATA_START
+            for hole, data in replacements:
+                _copy(reader, target, copied, hole.byte_position)
+                target.append_bytes(data)
+                copied = hole.end
+            growth = target.next_byte_position - copied
+            _copy(reader, target, copied, max(source.size_bytes(), mark.byte_position))
+            target.finish(replace(mark, byte_position=mark.byte_position + growth))
+        except BaseException:
+            target.abandon()
+            raise
+
+
+def _copy(reader: SafeReader, target: CompactedFile, begin: int, end: int) -> None:
+    for byte_position in range(begin, end, _COPY_BYTES):
+        size_bytes = min(_COPY_BYTES, end - byte_position)
+        target.append_bytes(reader.read_at(byte_position, size_bytes).ljust(size_bytes, b"\0"))
+        if sum(size for _, size, _ in reader.unreadable()) > MAX_UNREADABLE_BYTES:
+            raise OSError(errno.EIO, "too much of the segment cannot be read")
+
+
+def restore_segments(disk: Disk, directory: str, keys: "KeyRing | None") -> list[str]:
+    """Write the destroyed headers of segments again, and create the missing segments as one hole
+    each, as far as the other files tell what they were. Returns their paths. Raises OSError."""
+    names = disk.list_directory(directory)
+    firsts = first_indexes_of(names)
+    indexed = {first for name in names if (first := first_index_of_index(name)) is not None}
+    restored = []
+    for first in firsts:
+        path = f"{directory}/{segment_name(first)}"
+        if not _has_header(disk, path) and (header := former_header(disk, path, first)):
+            with closing(disk.open(path)) as file:
+                file.write_at(0, [header.encode().ljust(MARKS_START, b"\0")])
+                file.sync()
+            restored.append(path)
+    for first in sorted(indexed.difference(firsts)):
+        if (pages := missing_segment(disk, directory, first)) is not None:
+            restored.append(_create(disk, directory, *pages, keys))
+    return restored
+
+
+def former_header(disk: Disk, path: str, first_index: Index) -> SegmentHeader | None:
+    """The header that a segment had before it was damaged. None: nothing tells, as when the salt
+    of an encrypted segment is lost. The log may be open. Raises OSError."""
+    with closing(disk.open_readonly(path)) as file:
+        reader = SafeReader(file, lambda size_bytes: None)
+        raw, head = reader.read_at(0, HEADER_BYTES), reader.read_at(DATA_START, HEADER_SIZE)
+        mark = MarkPages().load(reader)
+    for corrected in with_one_bit_flipped(raw):
+        with suppress(Corrupt):
+            header = decode_segment_header(corrected, path)
+            return header if header.first_index == first_index else None
+    begin = _point_before(disk, parent_of(path), first_index)
+    try:
+        first = decode_header(head)
+    except ProtocolError:
+        return None
+    if begin is None or mark is None or not _is_plain(disk, path, mark):
+        return None
+    if (first.index, first.base_offset) != (begin.index, begin.offset):
+        return None
+    seal = _seal_of(disk, path, first_index)
+    if seal is None:
+        return _header_at(begin, first.timestamp_ms, int(mark.cleaned_to > 0))
+    return _header_at(begin, seal.created_ms, seal.generation)
+
+
+def _is_plain(disk: Disk, path: str, mark: Mark) -> bool:
+    """Whether a segment is not encrypted, as its first batch with a body shows."""
+    with closing(disk.open_readonly(path)) as file, suppress(ProtocolError):
+        for byte_position in range(DATA_START, mark.byte_position, HEADER_SIZE):
+            header = decode_header(file.read_at(byte_position, HEADER_SIZE))
+            if header.body_length:
+                return not header.flags & ENCRYPTED
+        return True
+    return False
+
+
+def missing_segment(disk: Disk, directory: str, first: Index) -> tuple[SegmentHeader, Mark] | None:
+    """Header and mark of a segment whose file is gone, according to its index file and its
+    neighbours. None: they do not tell. The log may be open. Raises OSError."""
+    path = f"{directory}/{segment_name(first)}"
+    seal, begin = _seal_of(disk, path, first), _point_before(disk, directory, first)
+    # How far a segment was compacted is lost with it, and a copy could bring records back.
+    if disk.exists(path) or seal is None or begin is None or seal.generation:
+        return None
+    last_index = Index(seal.last_index)
+    next_path = f"{directory}/{segment_name(last_index + 1)}"
+    if not (disk.exists(next_path) and _has_header(disk, next_path)):
+        return None
+    after, next_mark = read_header(disk, next_path), _mark_of(disk, next_path)
+    if next_mark is None:
+        return None
+    mark = Mark(
+        last_index,
+        seal.end,
+        after.base_offset,
+        after.prev_term,
+        after.prev_timestamp_ms,
+        min(next_mark.commit_floor, last_index),
+        min(next_mark.start_offset, after.base_offset),
+    )
+    return _header_at(begin, seal.created_ms, 0), mark
+
+
+def _create(
+    disk: Disk, directory: str, header: SegmentHeader, mark: Mark, keys: "KeyRing | None"
+) -> str:
+    """Create a segment with zeros for its batches, and return its path."""
+    draft, path = (
+        f"{directory}/{name(header.first_index)}" for name in (remade_name, segment_name)
+    )
+    _, header = SegmentCipher.create(keys, header)
+    with closing(disk.open(draft, create=True)) as file:
+        file.truncate(0)
+        file.allocate(mark.byte_position)
+        MarkPages().store(file, mark)
+        file.write_at(0, [header.encode()])
+        file.sync()
+    disk.rename(draft, path)
+    disk.sync_directory(directory)
+    return path
+
+
+def _point_before(disk: Disk, directory: str, first_index: Index) -> Point | None:
+    """What a segment continues, according to the mark of the one before it."""
+    if first_index == ORIGIN.index:
+        return ORIGIN
+    firsts = first_indexes_of(disk.list_directory(directory))
+    before = max((each for each in firsts if each < first_index), default=None)
+    mark = None if before is None else _mark_of(disk, f"{directory}/{segment_name(before)}")
+    return point_at(mark) if mark is not None and mark.index + 1 == first_index else None
+
+
+def _header_at(begin: Point, created_ms: int, generation: int) -> SegmentHeader:
+    return SegmentHeader(
+        begin.index, begin.offset, begin.term, begin.timestamp_ms, created_ms, generation
+    )
+
+
+def _has_header(disk: Disk, path: str) -> bool:
+    try:
+        read_header(disk, path)
+    except (Corrupt, OSError) as error:
+        if not is_damage(error):
+            raise
+        return False
+    return True
+
+
+def _mark_of(disk: Disk, path: str) -> Mark | None:
+    with closing(disk.open_readonly(path)) as file:
+        return MarkPages().load(SafeReader(file, lambda size_bytes: None))
+
+
+def _seal_of(disk: Disk, path: str, first_index: Index) -> Seal | None:
+    with suppress(OSError), closing(disk.open_readonly(index_path_of(path))) as file:
+        seal = decode_seal(read_index(file))
+        if seal is not None and seal.first_index == first_index:
+            return seal
+    return None

@@ -1,0 +1,110 @@
+"""Reads the intact batches beside holes, which an ordinary read cannot always reach: it walks from
+header to header. Everything blocks."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.errors import ProtocolError
+from quorumlog.log.format.batch import Batch, decode_batches
+from quorumlog.log.holes.finding import Hole, examine_stretch
+from quorumlog.log.holes.patcher import Changing, Stretch
+from quorumlog.log.inspection.survey import Run
+from quorumlog.log.log import Log
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.mark import MarkPages
+from quorumlog.log.segments.paths import first_indexes_of, segment_name
+from quorumlog.log.segments.scan import walk_headers
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_header import read_header
+from quorumlog.log.segments.sparse_index import Entry
+from quorumlog.ports import Disk, File
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+_WALK_BYTES: Final = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Salvaged:
+    """The contents of a stretch of the segment ``path``, from some index up to ``next_index``.
+
+    Attributes:
+        runs: lists of consecutive, decrypted batches.
+    """
+
+    path: str
+    runs: list[list[Batch]]
+    holes: list[Hole]
+    next_index: int
+
+    @property
+    def first_run(self) -> list[Batch]:
+        return self.runs[0] if self.runs else []
+
+    @property
+    def batches(self) -> Iterator[Batch]:
+        return chain.from_iterable(self.runs)
+
+
+def salvage(log: Log, index: int) -> Salvaged:
+    """What the stretch with the written batch ``index`` has from there on. Raises as
+    ``Patcher.reading``."""
+    patcher = log.patcher()
+    written = patcher.describe(patcher.segment_with(index))
+    stretch = next((each for each in written.stretches if each.behind.index > index), None)
+    if stretch is None:
+        raise Changing
+    with patcher.reading(written) as (file, cipher):
+        contents = examine_stretch(file, cipher, stretch)
+        runs = [_batches_of(file, cipher, run, index) for run in contents.runs]
+    holes = [hole for hole in contents.holes if hole.after.index > index]
+    return Salvaged(written.path, [run for run in runs if run], holes, stretch.behind.index)
+
+
+def stored_batch(disk: Disk, directory: str, keys: "KeyRing | None", index: int) -> Batch | None:
+    """The batch ``index`` of a log that is not open, and may lack any files. It examines a whole
+    segment. Raises StorageError, OSError."""
+    firsts = [each for each in first_indexes_of(disk.list_directory(directory)) if each <= index]
+    if not firsts:
+        return None
+    path = f"{directory}/{segment_name(firsts[-1])}"
+    header = read_header(disk, path)
+    with closing(disk.open_readonly(path)) as file:
+        mark = MarkPages().load(file)
+        if mark is None or mark.index < index:
+            return None
+        cipher = SegmentCipher.open(keys, header, path)
+        first = Entry(
+            header.first_index,
+            DATA_START,
+            header.base_offset,
+            header.prev_timestamp_ms,
+            header.prev_term,
+        )
+        behind = Entry(
+            mark.index + 1, mark.byte_position, mark.next_offset, mark.timestamp_ms, mark.term
+        )
+        for run in examine_stretch(file, cipher, Stretch(first, behind)).runs:
+            if run.begin.index <= index < run.after.index:
+                *_, (at, found) = walk_headers(
+                    file, path, run.byte_position, run.begin.index, index, _WALK_BYTES
+                )
+                return _read(file, cipher, at, found.size_bytes)[0]
+    return None
+
+
+def _batches_of(file: File, cipher: SegmentCipher | None, run: Run, index: int) -> list[Batch]:
+    batches = _read(file, cipher, run.byte_position, run.end - run.byte_position)
+    return [batch for batch in batches if batch.header.next_index > index]
+
+
+def _read(file: File, cipher: SegmentCipher | None, at: int, size_bytes: int) -> list[Batch]:
+    try:
+        batches = decode_batches(file.read_at(at, size_bytes))
+    except ProtocolError as error:
+        raise Changing from error  # they were intact a moment ago
+    return batches if cipher is None else [cipher.decrypt(batch, "", at) for batch in batches]

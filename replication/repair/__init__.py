@@ -1,0 +1,1 @@
+"""Repairs single batches of a running replica with the copies of its peers."""

@@ -1,0 +1,197 @@
+"""Sends a node's questions for copies of batches, and answers those of other nodes."""
+
+import asyncio
+import random
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from quorumlog.errors import ProtocolError, QuorumlogError, StorageError
+from quorumlog.log.format.batch import decode_batches, join_batches, size_of
+from quorumlog.log.holes.patcher import Changing
+from quorumlog.ports import Disk
+from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
+from quorumlog.replication.catch_up.messages import (
+    BatchAnswer,
+    BatchQuestion,
+    decode_repair_message,
+    encode_repair_message,
+)
+from quorumlog.replication.catch_up.pacing import CatchUpPacer
+from quorumlog.replication.repair.answering import check_batches, read_answer, read_quarantined
+from quorumlog.replication.repair.messages import (
+    CopyAnswer,
+    CopyQuestion,
+    Match,
+    decode_copy_message,
+    is_copy_message,
+)
+from quorumlog.replication.replica import Replica
+from quorumlog.replication.state_machine import RecordsInLog
+from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import Tasks
+from quorumlog.types import Index, NodeId, RaftGroupId
+
+MAX_ANSWERS: Final = 16
+"""Answers that a node prepares at the same time. It ignores further questions."""
+
+_log = get_logger(__name__)
+
+
+class Exchange:
+    """The messages of repairs on one node. Called in the event loop."""
+
+    def __init__(
+        self,
+        *,
+        replicas: Mapping[RaftGroupId, Replica],
+        disk: Disk,
+        reads: DiskReads,
+        pacer: CatchUpPacer,
+        rng: random.Random,
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
+    ) -> None:
+        self._replicas = replicas
+        self._disk = disk
+        self._reads = reads
+        self._pacer = pacer
+        self._rng = rng
+        self._send = send
+        self._asked: dict[tuple[NodeId, int], asyncio.Future[CopyAnswer | BatchAnswer]] = {}
+        self._answers = Tasks()
+        self._answering = 0
+
+    async def close(self) -> None:
+        await self._answers.close()
+
+    def receive(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
+        try:
+            is_copy = is_copy_message(payload)
+            message = decode_copy_message(payload) if is_copy else decode_repair_message(payload)
+        except ProtocolError as error:
+            _log.warning("peer_message_refused", group=group, peer=sender, error=str(error))
+            return
+        if isinstance(message, CopyAnswer | BatchAnswer):
+            asked = self._asked.get((sender, message.nonce))
+            if asked is not None and not asked.done():
+                asked.set_result(message)
+        elif self._answering < MAX_ANSWERS and not self._answers.was_closed:
+            self._answering += 1
+            self._answers.start(self._answer(sender, group, message), "answer for a repair")
+
+    # -- asking --------------------------------------------------------------------------------
+
+    async def ask(
+        self, peer: NodeId, group: RaftGroupId, question: CopyQuestion, timeout_s: float
+    ) -> CopyAnswer | None:
+        """The answer of ``peer``, or None if there is none in time."""
+        nonce = self._rng.getrandbits(64)
+        encoded = replace(question, nonce=nonce).encode()
+        answer = await self._call(peer, group, nonce, encoded, timeout_s)
+        return answer if isinstance(answer, CopyAnswer) else None
+
+    async def ask_older(
+        self, peer: NodeId, group: RaftGroupId, question: CopyQuestion, timeout_s: float
+    ) -> CopyAnswer | None:
+        """The same for a peer that may run a release before 0.8. None also if it sends no batch,
+        because it withholds those that it does not know to be committed."""
+        nonce = self._rng.getrandbits(64)
+        older = BatchQuestion(nonce, Index(question.first_index), Index(question.through_index))
+        answer = await self._call(peer, group, nonce, encode_repair_message(older), timeout_s)
+        with suppress(ProtocolError):
+            if answer is not None and (batches := decode_batches(answer.batches)):
+                commit_index = batches[-1].header.last_index
+                return CopyAnswer(
+                    nonce,
+                    Match.UNKNOWN,
+                    commit_index,
+                    checked_through=commit_index,
+                    batches=answer.batches,
+                )
+        return None
+
+    async def _call(
+        self, peer: NodeId, group: RaftGroupId, nonce: int, question: bytes, timeout_s: float
+    ) -> CopyAnswer | BatchAnswer | None:
+        asked = self._asked[peer, nonce] = asyncio.get_running_loop().create_future()
+        try:
+            self._send(peer, group, question)
+            await asyncio.wait([asked], timeout=timeout_s)
+            return asked.result() if asked.done() else None
+        finally:
+            del self._asked[peer, nonce]
+
+    # -- answering -----------------------------------------------------------------------------
+
+    async def _answer(
+        self, sender: NodeId, group: RaftGroupId, question: CopyQuestion | BatchQuestion
+    ) -> None:
+        try:
+            replica = self._replicas.get(group)
+            if replica is None or not replica.takes_part:
+                return
+            if isinstance(question, BatchQuestion):
+                answer = await self._answer_older(replica, question)
+                self._send(sender, group, encode_repair_message(answer))
+            elif (copy := await self._read(replica, question)) is not None:
+                # A reader waits for it. So it is not delayed, but delays the node's catch-ups.
+                self._pacer.reserve(len(copy.batches))
+                self._send(sender, group, copy.encode())
+        finally:
+            self._answering -= 1
+
+    async def _read(self, replica: Replica, question: CopyQuestion) -> CopyAnswer | None:
+        """None: the replica cannot tell now whether it has the batches."""
+        log = replica.log
+        # Taken before the read, so that they hold for what is read.
+        commit_index, purged_to = replica.core.commit_index, purged_to_of(replica)
+        truncations = log.end.truncations
+        damage: list[StorageError] = []
+        try:
+            read = partial(
+                read_answer if question.max_bytes else check_batches, log, question, damage.append
+            )
+            answer = await self._reads.in_thread(read, Work.CATCH_UP)
+            if question.max_bytes and not answer.batches and replica.core.recovering:
+                find = partial(read_quarantined, self._disk, log.directory, log.keys, question)
+                kept = await self._reads.in_thread(find, Work.CATCH_UP)
+                answer = kept or answer
+        except StorageError as error:
+            damage.append(error)
+            return None
+        except (QuorumlogError, Changing, OSError):
+            return None
+        finally:
+            for each in damage:
+                replica.reads.report(each)
+        if truncations != log.end.truncations or not replica.takes_part:
+            return None
+        return replace(answer, commit_index=commit_index, purged_to=purged_to)
+
+    async def _answer_older(self, replica: Replica, question: BatchQuestion) -> BatchAnswer:
+        """A node before 0.8 copies a whole segment, and takes only committed batches."""
+        await asyncio.sleep(self._pacer.reserve(MAX_READ_BYTES))
+        await defer(Work.CATCH_UP)
+        last_index = min(replica.core.commit_index, question.through_index)
+        if not replica.log.start_index <= question.first_index <= last_index:
+            return BatchAnswer(question.nonce, b"")
+        try:
+            read = partial(replica.log.committed_slice, question.first_index, MAX_READ_BYTES)
+            batches = await replica.reads.run(read, Work.CATCH_UP)
+        except QuorumlogError:
+            return BatchAnswer(question.nonce, b"")
+        # A batch is always read as a whole, even if it is larger. Then the next reads wait longer.
+        self._pacer.reserve(max(0, size_of(batches) - MAX_READ_BYTES))
+        wanted = [batch for batch in batches if batch.header.last_index <= last_index]
+        return BatchAnswer(question.nonce, join_batches(wanted))
+
+
+def purged_to_of(replica: Replica) -> int:
+    """The log of ``replica`` has no batch of an aborted transaction before this offset."""
+    machine = replica.state_machine
+    everywhere = machine.purged_to if isinstance(machine, RecordsInLog) else 0
+    return max(replica.trimmer.purged_to, everywhere)
