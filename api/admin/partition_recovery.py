@@ -35,7 +35,10 @@ async def recover_partitions(
             return False
         planned = _message(broker.metadata, step)
         is_same_copy = step.copy is None or seen.node == planned.node
-        return is_same_copy and seen.loss == planned.loss and seen.end_offset <= planned.end_offset
+        has_as_much = seen.end_offset <= planned.end_offset
+        # A client before release 0.8 returns the fields that it does not know, too.
+        has_as_much &= planned.missing_offsets <= seen.missing_offsets
+        return is_same_copy and seen.loss == planned.loss and has_as_much
 
     steps = await PartitionRecovery(broker).recover(
         request.topics, is_confirmed, allow_missing=request.allow_missing
@@ -73,4 +76,11 @@ def _message(metadata: MetadataState, step: Step) -> pb.PartitionRecovery:
     if step.copy is not None:
         message.end_offset = step.copy.end_offset
         message.last_write_ms = step.copy.last_write_ms
+        message.quarantined_directory = step.copy.quarantined.directory
+        message.missing_offsets = step.copy.quarantined.missing_offsets
+        message.first_missing = step.copy.quarantined.first_missing
+    message.unused_directories.extend(
+        f"{argument_for(metadata, node)}:{copy.quarantined.directory}"
+        for node, copy in step.unused.items()
+    )
     return message

@@ -70,7 +70,10 @@ class ReportService:
             raise InvalidArgument(
                 f"a call must have at most {MAX_GROUPS} groups, not {len(request.groups)}"
             )
-        return self._controller.survey.copies_here(request.groups)
+        survey = self._controller.survey
+        if request.HasField("committed_from") and request.groups:
+            return await survey.committed_here(request.groups[0], request.committed_from)
+        return await survey.copies_here(request.groups)
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
         """Report the disk space and the traffic of this node's replicas. ``topic`` is the Raft

@@ -1,6 +1,8 @@
 """Makes a closed replica the only voter of its group, in a new generation. Every call blocks.
 
-The log gets these batches, in the first term of the generation (:mod:`.generations`):
+A replica that was resyncing first gets what its quarantined directories have beyond its log
+(:mod:`quorumlog.replication.quarantine.splice`). Then the log gets these batches, in the first term
+of the generation (:mod:`.generations`):
 
 1. A configuration with only this node. It comes first, so that a replica which is opened after a
    crash does not bring the new term to the old members.
@@ -23,9 +25,10 @@ from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.generations import Generation, Loss
-from quorumlog.replication.catch_up.resync import remove_marker
+from quorumlog.replication.catch_up.resync import quarantined_directories, remove_marker
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_files import GroupFiles, OpenedFiles
+from quorumlog.replication.quarantine import splice
 from quorumlog.types import NodeId, RaftGroupId, Term
 
 _UNFINISHED_TERMS: Final = 1024
@@ -52,6 +55,7 @@ class Takeover:
         self._files = files
         self._disk = disk
         self._clock = clock
+        self._node_id = node_id
         self._members = Members((node_id,))
         self._group = group
         self._directory = files.path_of(group)
@@ -67,6 +71,8 @@ class Takeover:
             log = opened.log
             # A log with batches and without this file counts as damaged.
             opened.hard_state_file.save(opened.hard_state)
+            if opened.recovering and self._generation.loss is Loss.NEWEST:
+                self._take_quarantined(log, opened.hard_state.term)
             self._reach_received_state(log)
             term = max(self._generation.first_term, opened.hard_state.term, log.last_term)
             self._append_members(log, term)
@@ -90,6 +96,14 @@ class Takeover:
                 raise
             self._files.start_resync(self._group, error.damage)
         return self._files.open(self._group, config)
+
+    def _take_quarantined(self, log: Log, term: Term) -> None:
+        disk = self._disk
+        directories = quarantined_directories(disk, self._directory)
+        segments = splice.usable_segments(disk, directories, self._group, self._node_id, log.keys)
+        found = splice.plan_splice(disk, segments, splice.end_of(log), term)
+        if found is not None:
+            splice.carry_out(disk, found, log, self._clock.wall_ms())
 
     def _reach_received_state(self, log: Log) -> None:
         """A replica that was catching up may have the leader's state of a batch that its log has

@@ -25,6 +25,7 @@ from sim.node import DATA_DIRECTORY
 from sim.process import Process
 from sim.restore.over_the_network import SimBucket
 from support.cluster_backups import Site
+from support.events import logged
 from support.lost_majority import FIRST, LostMajority
 from support.moving_cluster import RECORDS, SETTINGS, TOPIC
 
@@ -178,11 +179,14 @@ def test_the_longest_copy_is_chosen_even_if_it_is_a_learner():
         await asyncio.sleep(2.0)
         assert "n2" not in cluster.open_replica("n2").core.members.voting
         cluster.network.heal()
-        (step,) = await cluster.recover()
-        assert step.node == "n2"
-        await cluster.until_regrown()
+        with logged("old_replica_set_aside") as events:
+            (step,) = await cluster.recover()
+            assert step.node == "n2"
+            await cluster.until_regrown()
         assert await cluster.values() == [*FIRST, *LOST]
-        assert is_set_aside(cluster, "n1")
+        assert events.get_nowait()["end_offset"] == RECORDS
+        # The recovered log has all its records.
+        await cluster.until(lambda: not is_set_aside(cluster, "n1"))
 
     LostMajority().run(scenario)
 

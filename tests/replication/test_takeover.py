@@ -64,13 +64,13 @@ def test_a_power_cut_at_every_call_never_leaves_the_new_term_with_the_old_member
             disk.crash()
             with closing(files_of(disk).open(GROUP, LogConfig())) as opened:
                 is_new = max(opened.hard_state.term, opened.log.last_term) > 3
-                assert is_new == bool(configurations_in(opened.log, None))
+                assert is_new == bool(configurations_in(opened.log, None).entries)
             if not takeover_on(disk).is_complete():
                 take_over(disk)
             disk.crash()
             assert takeover_on(disk).is_complete()
             with closing(files_of(disk).open(GROUP, LogConfig())) as opened:
-                index, members = configurations_in(opened.log, None)[-1]
+                index, members = configurations_in(opened.log, None).entries[-1]
                 assert (index >= GENERATION.first_index, members) == (True, Members(("a",)))
                 assert not opened.recovering
                 assert bytes(opened.log.slice(1, 1)[0].body) == b"kept"

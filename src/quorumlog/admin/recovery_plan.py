@@ -3,10 +3,13 @@
 A *copy* is what a node that is up reports of its replica. A copy that ``is_recovering`` has lost
 batches that it had acknowledged: it cannot lead, but it may still be the best one. The *holders*
 of a partition are its replicas and the targets of its moves.
+
+A copy that was resyncing counts with what its quarantined directories add to its log, because the
+takeover appends that. It may then have missing offsets.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from quorumlog.control.takeovers import ordered_generation
 from quorumlog.log.config import FSYNC_ALWAYS
@@ -33,6 +36,7 @@ class Step:
         node: the node that continues it.
         copy: the best copy, if there is one.
         obstacle: why it cannot be recovered now, with the way out. Then there is no ``generation``.
+        unused: the other copies that reach further than ``copy``, but have fewer records.
         sets_loss_guard: records may be lost, and the feature level has that setting.
     """
 
@@ -44,6 +48,7 @@ class Step:
     generation: Generation | None = None
     obstacle: str = ""
     sets_loss_guard: bool = False
+    unused: Mapping[NodeId, Copy] = field(default_factory=dict)
 
     @property
     def removes_retention_records(self) -> bool:
@@ -86,7 +91,10 @@ class Planner:
         down = tuple(node for node in partition.holders if node not in self._up)
         if obstacle := self._unusable_holder(topic, partition, reported):
             return Step(topic, partition, down, obstacle=obstacle)
-        node = max(sorted(copies), key=lambda each: _rank(copies[each]), default=None)
+        node = _best(copies)
+        if node is None or _loss(topic, partition, copies, copies[node]) is not Loss.NOTHING:
+            copies = {each: _with_quarantined(copy) for each, copy in copies.items()}
+            node = _best(copies)
         loss = Loss.EVERYTHING if node is None else _loss(topic, partition, copies, copies[node])
         if loss is Loss.EVERYTHING:
             # Not on a node with a closed replica, if possible: its disk may be the cause.
@@ -101,7 +109,21 @@ class Planner:
             return Step(topic, partition, down, obstacle=obstacle)
         copy = None if node is None or loss is Loss.EVERYTHING else copies[node]
         is_guarded = loss is not Loss.NOTHING and self._metadata.has_level(LEVEL_0_6)
-        return Step(topic, partition, down, node, copy, generation, sets_loss_guard=is_guarded)
+        unused = {
+            each: other
+            for each, other in copies.items()
+            if copy and other.quarantined.directory and _end_of(other) > _end_of(copy)
+        }
+        return Step(
+            topic,
+            partition,
+            down,
+            node,
+            copy,
+            generation,
+            sets_loss_guard=is_guarded,
+            unused=unused,
+        )
 
     def _unusable_holder(
         self, topic: Topic, partition: PartitionInfo, reported: Mapping[NodeId, Copy]
@@ -116,6 +138,13 @@ class Planner:
                 return (
                     f"the replica on {name} is closed ({copy.closed}): correct that and restart "
                     f"{name}, or give this replica up with {_allowing_missing(topic)}"
+                )
+            if copy.quarantined.is_reading:
+                return f"{name} is reading its quarantined files: try again in a moment"
+            if copy.quarantined.error:
+                return (
+                    f"{name} cannot read its quarantined files ({copy.quarantined.error}): correct "
+                    "that, or move them out of its data directory"
                 )
             is_chosen = node in partition.replicas and not copy.closed
             if is_chosen and ordered is not None and copy.term < ordered.first_term:
@@ -155,8 +184,36 @@ def _end_of(copy: Copy) -> tuple[int, int]:
     return copy.last_term, copy.last_index
 
 
-def _rank(copy: Copy) -> tuple[tuple[int, int], bool]:
-    return _end_of(copy), not copy.is_recovering
+def _with_quarantined(copy: Copy) -> Copy:
+    """``copy`` as a takeover would leave it."""
+    more = copy.quarantined
+    if not more.directory:
+        return copy
+    joined = Copy()
+    joined.CopyFrom(copy)
+    joined.last_term, joined.last_index = more.last_term, more.last_index
+    joined.end_offset, joined.last_write_ms = more.end_offset, more.last_write_ms
+    return joined
+
+
+def _best(copies: Mapping[NodeId, Copy]) -> NodeId | None:
+    """The copy that reaches furthest without missing offsets, unless another one has more records
+    in spite of them."""
+
+    def rank(node: NodeId) -> tuple[tuple[int, int], bool]:
+        copy, more = copies[node], copies[node].quarantined
+        is_joined = more.directory and more.last_index == copy.last_index
+        end = (more.whole_term, more.whole_index) if is_joined else _end_of(copy)
+        return end, not copy.is_recovering
+
+    def records(node: NodeId) -> int:
+        return copies[node].end_offset - copies[node].quarantined.missing_offsets
+
+    best = max(sorted(copies), key=rank, default=None)
+    if best is None:
+        return None
+    further = [node for node in sorted(copies) if _end_of(copies[node]) > _end_of(copies[best])]
+    return max([best, *further], key=records)
 
 
 def _electorates(copy: Copy) -> list[set[str]]:

@@ -72,7 +72,7 @@ from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.outdated import OutdatedReplica
 from quorumlog.replication.core.members import Members
-from quorumlog.replication.core.ready import Event, Unquiesced
+from quorumlog.replication.core.ready import Event, LeaderChanged, Unquiesced
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
@@ -90,6 +90,7 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 if TYPE_CHECKING:
     from quorumlog.control.partition_contents import PartitionContents
     from quorumlog.control.placement.balance import BalanceReconciler
+    from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
     from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
 
@@ -103,6 +104,9 @@ _DEFAULTS: Final = TopicConfig()
 
 _INTERVAL_S: Final = 1.0
 """The time between two calls of the reconcilers that depend on more than the metadata."""
+
+_QUARANTINE_INTERVAL_S: Final = 5.0
+"""The time between two searches for quarantined files."""
 
 _DELAY_S: Final = 0.05
 """A loop waits this long after a trigger, so that one call handles many changes: many groups can
@@ -167,6 +171,8 @@ class Controller:
         self.first_last_index = 0
         """The last index of the metadata's log when this node started."""
         self._caught_up = False
+        self._began_alone = True
+        """Whether this node was the first and only voter of the metadata."""
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting: list[asyncio.Future[None]] = []
         self._on_failure = on_failure
@@ -209,6 +215,8 @@ class Controller:
         )
         self._compaction_loop = self._routine_loop(interval_s=retention.interval_s)
         self._local_compaction_loop = self._routine_loop(interval_s=retention.interval_s)
+        self._quarantine_loop = self._routine_loop(interval_s=_QUARANTINE_INTERVAL_S)
+        self._host.space.on_low(self._quarantine_loop.trigger)
 
     def _create_views(self, can_accept: Callable[[], bool]) -> None:
         """Create the parts that find out about the other nodes."""
@@ -230,6 +238,7 @@ class Controller:
             calls=self._calls,
             closed=self.closed_partitions,
             unheard_s=lambda: self.watch.unheard_s,
+            quarantine=lambda: self.quarantine,
         )
         self.watch = ClusterWatch(
             node_id=self.node_id,
@@ -517,6 +526,21 @@ class Controller:
         )
 
     @cached_property
+    def quarantine(self) -> "QuarantineReconciler":
+        """Created at the first use, which a short program with ``file:`` does not reach."""
+        from quorumlog.control.quarantine import ClusterGroups
+        from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
+
+        groups = ClusterGroups(
+            self.node_id,
+            self.metadata,
+            self._calls,
+            is_caught_up=lambda: self.caught_up,
+            began_alone=lambda: self._began_alone,
+        )
+        return QuarantineReconciler(self._host, groups, self._log_config(_DEFAULTS).keys)
+
+    @cached_property
     def object_check(self) -> "ObjectCheck":
         from quorumlog.tiering.object_check import ObjectCheck
 
@@ -537,6 +561,7 @@ class Controller:
         ``last_clock`` is the state of :attr:`lone_clock` in the previous process, if it is known.
         """
         self.cluster_id = self.metadata.cluster_id = cluster_id
+        self._began_alone = members.voting == (self.node_id,)
         config = self._log_config(TopicConfig())
         replica = await self._host.open_group(
             METADATA_GROUP,
@@ -620,6 +645,7 @@ class Controller:
                 ),
                 self._upload_loop.run(self._uploads),
                 self._bucket_loop.run(self.bucket),
+                self._quarantine_loop.run(_Later(lambda: self.quarantine)),
             )
         ]
         if self._on_failure is not None:
@@ -672,6 +698,8 @@ class Controller:
             await self._upload_loop.call()
         for loop in (self.retention_loop, self._compaction_loop, self._local_compaction_loop):
             await loop.call()
+        if self.cleaned.compacted_records or self.cleaned.expired_records:
+            await self._quarantine_loop.call()
         if self._local_replicas.has_removals:
             await self._replica_loop.call()
         cleaners = self._uploads, self._retention, self._compaction, self._local_compaction
@@ -878,6 +906,8 @@ class Controller:
             self._drain_loop.trigger()
             if self._config_of(replica.group)._is_tiered:
                 self._upload_loop.trigger()
+        if isinstance(event, LeaderChanged) and replica.core.recovering:
+            self._quarantine_loop.trigger()
         index = self.key_indexes.get(replica.group)
         if index is not None and index.replica is not replica:
             # The replica was opened again.
@@ -897,6 +927,16 @@ class Controller:
         for changed in waiting:
             if not changed.done():
                 changed.set_result(None)
+
+
+class _Later:
+    """A reconciler that is created at its first call."""
+
+    def __init__(self, reconciler: Callable[[], Reconciler]) -> None:
+        self._reconciler = reconciler
+
+    async def reconcile(self) -> float | None:
+        return await self._reconciler().reconcile()
 
 
 class _FirstLevel:

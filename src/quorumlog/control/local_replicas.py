@@ -162,6 +162,8 @@ class LocalReplicaReconciler:
         """Those of them whose files are deleted."""
         self._leftovers: set[RaftGroupId] = set()
         """Groups that may have data on this node without an open replica."""
+        self._not_yet_created: list[RaftGroupId] = []
+        """Stored groups that the metadata did not have yet when they were listed."""
         self._failures: dict[RaftGroupId, _Failure] = {}
         self._has_listed_stored = False
         self._listing_error: str | None = None
@@ -213,6 +215,10 @@ class LocalReplicaReconciler:
         waits_s: list[float] = []
         if not self._has_listed_stored and not await self._list_stored():
             waits_s.append(_LIST_RETRY_S)
+        if self._not_yet_created and self._is_caught_up():
+            # The metadata may have created and moved them before this node could open them.
+            self._leftovers.update(filter(self._is_needed, self._not_yet_created))
+            self._not_yet_created.clear()
         for group in tuple(self._removed):
             await defer(Work.MAINTENANCE)
             await self._attempt(group, partial(self._remove, group))
@@ -222,6 +228,8 @@ class LocalReplicaReconciler:
             waits_s.append(_CONFIRMED_POLL_S)
         self._waits_for_disk = False
         if not await self._open_assigned():
+            waits_s.append(_CONFIRMED_POLL_S)
+        if self._not_yet_created:
             waits_s.append(_CONFIRMED_POLL_S)
         if self._waits_for_disk:
             waits_s.append(_DURABLE_POLL_S)
@@ -326,8 +334,9 @@ class LocalReplicaReconciler:
         for group in stored:
             was_created = METADATA_GROUP < group < self._metadata.next_group
             if not was_created:
-                continue
-            if self._is_needed(group):
+                if group != METADATA_GROUP:
+                    self._not_yet_created.append(group)
+            elif self._is_needed(group):
                 self._leftovers.add(group)
             elif group not in self._removed:
                 self._removed.append(group)

@@ -41,6 +41,7 @@ import quorumlog.control.partition_contents
 import quorumlog.control.placement.balance
 import quorumlog.control.placement.growth
 import quorumlog.control.placement.replacement
+import quorumlog.control.quarantine
 import quorumlog.eventstore.translation
 import quorumlog.groups.assignor
 import quorumlog.groups.position_check
@@ -71,6 +72,8 @@ import quorumlog.protocol.table_results
 import quorumlog.replication.catch_up.recovery
 import quorumlog.replication.catch_up.rejoin
 import quorumlog.replication.catch_up.takeover
+import quorumlog.replication.quarantine.clearing
+import quorumlog.replication.quarantine.reconciler
 import quorumlog.replication.repair.repairs
 import quorumlog.status.reports.copies
 import quorumlog.tables.restoring

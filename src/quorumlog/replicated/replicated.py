@@ -39,6 +39,8 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, LeaderChanged
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
+from quorumlog.replication.quarantine.groups import OneGroup
+from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.pinned_disk import PinnedDisk
@@ -237,11 +239,13 @@ class Replicated:
     def _begin(self) -> list[asyncio.Task[None]]:
         _log.info("replicated_started", node=self._node_id, listen=self._listen)
         warn_if_exposed(self._listen, self._certificates)
+        quarantine = QuarantineReconciler(self._host, OneGroup(), self.config._log().keys)
         return [
             *([asyncio.create_task(self._certificates.watch())] if self._certificates else []),
             asyncio.create_task(self._enter_group()),
             asyncio.create_task(self._run_trimming(self._trimming)),
             asyncio.create_task(self._watch_others()),
+            asyncio.create_task(quarantine.run()),
         ]
 
     def _wire(self, data: DataDirectory, calls: GrpcPeerCalls, executor: ThreadExecutor) -> None:

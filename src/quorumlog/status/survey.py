@@ -40,6 +40,7 @@ from quorumlog.status.reports.replica_states import (
 from quorumlog.types import NodeId, RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
     from quorumlog.status.reports.copies import Copy
 
 MAX_GROUPS: Final = 5000
@@ -83,10 +84,12 @@ class GroupSurvey:
         calls: PeerCalls,
         closed: Callable[[], Mapping[RaftGroupId, str]] = dict,
         unheard_s: Callable[[], Mapping[NodeId, float]] = dict,
+        quarantine: "Callable[[], QuarantineReconciler] | None" = None,
     ) -> None:
         """``closed`` returns the partitions that this node could not open, with the reasons.
         ``unheard_s`` returns the nodes that it does not hear, and for how long."""
         self._unheard_s = unheard_s
+        self._quarantine = quarantine
         self._node_id = node_id
         self._host = host
         self._calls = calls
@@ -147,15 +150,23 @@ class GroupSurvey:
 
     # -- copies --------------------------------------------------------------------------------
 
-    def copies_here(self, groups: Iterable[int]) -> peer_pb2.CopiesReply:
-        from quorumlog.status.reports.copies import copies_reply
+    async def copies_here(self, groups: Iterable[int]) -> peer_pb2.CopiesReply:
+        from quorumlog.status.reports.copies import add_quarantined, copies_reply
 
-        return copies_reply(self._host, self._closed(), groups)
+        reply = copies_reply(self._host, self._closed(), groups)
+        if self._quarantine is not None:
+            await add_quarantined(reply, self._host, self._quarantine())
+        return reply
+
+    async def committed_here(self, group: int, first_index: int) -> peer_pb2.CopiesReply:
+        from quorumlog.status.reports.copies import committed_reply
+
+        return await committed_reply(self._host, RaftGroupId(group), first_index)
 
     async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> Sequence["Copy"]:
         """What ``node`` has of at most ``MAX_GROUPS`` groups. Raises the error of the call."""
         if node == self._node_id:
-            return self.copies_here(groups).copies
+            return (await self.copies_here(groups)).copies
         request = peer_pb2.CopiesRequest(groups=groups)
         reply: peer_pb2.CopiesReply = await self._calls.ask_node("Copies", request, node)
         if reply.node_id != node:

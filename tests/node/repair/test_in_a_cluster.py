@@ -5,6 +5,7 @@ import asyncio
 import re
 import shlex
 from contextlib import closing, suppress
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -24,7 +25,8 @@ from sim.disk import SimDisk, SimulatedCrash
 from sim.node import SimNode
 from sim.storage.batches import FixedClock
 from support.events import logged
-from support.moving_cluster import RECORDS, MovingCluster, without_checks
+from support.lost_majority import LostMajority
+from support.moving_cluster import RECORDS, SETTINGS, MovingCluster, without_checks
 
 DATA = "data"
 REPLICA = f"{DATA}/groups/1"
@@ -218,3 +220,34 @@ def test_the_repair_of_a_lost_end_is_completed_after_a_power_failure_at_any_call
         assert not repair(disk).refusals
         check_repaired(disk)
     assert change > 10
+
+
+@pytest.mark.long
+def test_the_last_resort_joins_a_resynced_log_and_the_rest_of_its_quarantined_directory():
+    values = [b"%03d" % number * 1500 for number in range(100)]
+    quarantined = f"{REPLICA}.damaged-1"
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        for value in values:
+            await append(cluster, value)
+        await asyncio.sleep(1)
+        node = cluster.nodes["n3"]
+        disk = await stop(cluster, node)
+        disk.remove(f"{REPLICA}/hard-state")
+        disk.sync_directory(REPLICA)
+        cluster.restart(node)
+        await cluster.until(lambda: disk.exists(quarantined))
+        await cluster.until(lambda: not disk.exists(f"{quarantined}/{segment_name(1)}"))
+        await stop(cluster, node)
+        assert values[-1] not in disk.content(SEGMENT)
+        report = repair(disk, REPLICA, is_last_resort=True)
+        assert f"its log and the rest in {quarantined}" in report.actions[-1].sentence
+        assert report.after.is_clean
+        assert not disk.exists(f"{REPLICA}/recovering")
+        with closing(Log.open(disk, REPLICA, LogConfig(), FixedClock(), is_complete=True)) as log:
+            assert list(records_in(log).values())[RECORDS:] == values
+
+    replication = replace(SETTINGS.replication, catch_up_bytes_s=100_000)
+    log = replace(SETTINGS.log, tail_cache_bytes=0)
+    LostMajority(3, settings=replace(SETTINGS, replication=replication, log=log)).run(scenario)

@@ -110,6 +110,15 @@ def _fate(step: "PartitionRecovery") -> str:
     if step.loss == "nothing":
         return f"{source}, which has every acknowledged record"
     what = "later changes" if step.is_table else f"records from offset {step.end_offset} on"
+    if step.quarantined_directory:
+        source += f" and its quarantined directory {step.quarantined_directory}"
+    if step.missing_offsets:
+        what += (
+            f", and loses {plural(step.missing_offsets, 'earlier offset')}, the first of which is "
+            f"{step.first_missing}"
+        )
+    if step.unused_directories:
+        what += f"; some of them stay in {', '.join(step.unused_directories)}"
     if not step.last_write_ms:  # it has only the batches of elections, which take no new time
         return f"{source}, which is empty; may lose the {what}"
     return f"{source}, last written {local_time(step.last_write_ms)}; may lose the {what}"
@@ -263,6 +272,9 @@ def _document(step: "PartitionRecovery", is_recovered: bool) -> dict[str, Any]:
         "loss": step.loss or None,
         "end_offset": step.end_offset,
         "last_write_ms": step.last_write_ms,
+        "quarantined_directory": step.quarantined_directory or None,
+        "missing_offsets": step.missing_offsets,
+        "unused_directories": list(step.unused_directories),
         "reuses_offsets": step.reuses_offsets,
         "sets_loss_guard": step.sets_loss_guard,
         "consequences": [] if step.obstacle else list(_consequences(step)),

@@ -65,6 +65,9 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import TERMS_AHEAD
 from quorumlog.replication.journal.files import marker_of_loss
 from quorumlog.replication.journal.repair import JournalRepair
+from quorumlog.replication.quarantine import splice
+from quorumlog.replication.quarantine.lineage import saved_lineage
+from quorumlog.replication.quarantine.segments import Contents
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import METADATA_GROUP, RaftGroupId, Term
 
@@ -98,6 +101,8 @@ class ReplicaRepair:
         self._directory = node.path_of(group)
         self._files = self._directory
         """Where the log is now. A quarantined one moves to ``_directory`` first."""
+        self._continuing: list[Contents] = []
+        """The quarantined segments that continue the log."""
 
     def plan(self) -> RepairReport:
         """What :meth:`run` would do. Changes nothing."""
@@ -150,7 +155,8 @@ class ReplicaRepair:
             report.name = self._node.name_of(self._group)
             is_only = self._node.is_only_copy(self._group)
             # An empty replica that votes could elect another empty one.
-            if is_only or (self._is_last_resort and kept_end(verified) != ORIGIN):
+            has_batches = kept_end(verified) != ORIGIN or bool(self._continuing)
+            if is_only or (self._is_last_resort and has_batches):
                 copies = Copies.LAST
                 plan = plan_repair(verified, now_ms, copies, has_keys=self._keys is not None)
                 plan.actions += self._plan_end(verified, is_only) if is_end_lost else []
@@ -192,17 +198,29 @@ class ReplicaRepair:
             for path in reversed(resync.quarantined_directories(disk, directory))
             if not ReplicaOwner(disk, path, self._group, node_id).is_copy()
         ]
-        ends = {path: kept_end(self._verify(path)) for path in (directory, *quarantined)}
+        # The node has deleted what the resync had copied of these, so they can only continue a log.
+        begun = [path for path in quarantined if saved_lineage(disk, path) is not None]
+        whole = [path for path in quarantined if path not in begun]
+        ends = {path: kept_end(self._verify(path)) for path in (directory, *whole)}
         # A log from before the last change of the members would count on the wrong majority.
         found = self._node.partition_of(self._group)
         changed_at = 0 if found is None else found[1].config_index
         usable = [path for path in ends if path == directory or ends[path].index > changed_at]
         self._files = max(usable, key=lambda path: (ends[path].term, ends[path].index))
         what = "its log" if self._files == directory else f"the log in {self._files}"
+        segments = splice.usable_segments(disk, begun, self._group, node_id, self._keys)
+        more = splice.plan_splice(disk, segments, ends[self._files], self._saved_term() or 0)
+        lost: tuple[Span, ...] = ()
+        if more is not None and more.end.index > changed_at:
+            self._continuing = [piece.contents for piece in more.pieces]
+            lost = tuple(Span(each.start, each.stop) for each in more.missing)
+            what += f" and the rest in {more.directory}, up to offset {more.end.offset}"
         sentence = (
             f"let the replica vote with {what}, although it may be missing acknowledged records"
         )
-        report.actions.append(Reinstate(sentence, self._files))
+        if lost:
+            sentence += f". {describe_loss(lost).capitalize()} become gaps"
+        report.actions.append(Reinstate(sentence, self._files, lost))
 
     def _is_end_lost(self, verified: Verified) -> bool:
         disk, directory = self._disk, self._files
@@ -385,6 +403,8 @@ class ReplicaRepair:
             return
         if end is not None:
             self._remove_traces_of_end(work, end.sentence)
+        if self._continuing:
+            self._continue_log()
         has_old_members = copies is Copies.LAST and self._has_old_members()
         if end is not None or has_old_members:
             self._save_term(work, term)
@@ -393,6 +413,12 @@ class ReplicaRepair:
             resync.remove_marker(disk, directory)
         work.report.actions += own
         work.finish()
+
+    def _continue_log(self) -> None:
+        with closing(self._open_log()) as log:
+            more = splice.plan_splice(self._disk, self._continuing, splice.end_of(log), 0)
+            if more is not None:
+                splice.carry_out(self._disk, more, log, self._clock.wall_ms())
 
     def _new_term(self) -> Term:
         """A term in which the replica has neither voted nor appended."""

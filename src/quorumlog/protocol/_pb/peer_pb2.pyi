@@ -464,15 +464,59 @@ class BacklogsReply(_message.Message):
     def __init__(self, backlogs: _Optional[_Iterable[_Union[BacklogsReply.Backlog, _Mapping]]] = ...) -> None: ...
 
 class CopiesRequest(_message.Message):
-    __slots__ = ("groups",)
+    __slots__ = ("groups", "committed_from")
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FROM_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
+    committed_from: int
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., committed_from: _Optional[int] = ...) -> None: ...
 
 class CopiesReply(_message.Message):
-    __slots__ = ("copies", "node_id")
+    __slots__ = ("copies", "node_id", "committed")
+    class Quarantined(_message.Message):
+        __slots__ = ("is_reading", "error", "directory", "last_term", "last_index", "end_offset", "last_write_ms", "missing_offsets", "first_missing", "whole_term", "whole_index")
+        IS_READING_FIELD_NUMBER: _ClassVar[int]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+        LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+        LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+        END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        LAST_WRITE_MS_FIELD_NUMBER: _ClassVar[int]
+        MISSING_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+        FIRST_MISSING_FIELD_NUMBER: _ClassVar[int]
+        WHOLE_TERM_FIELD_NUMBER: _ClassVar[int]
+        WHOLE_INDEX_FIELD_NUMBER: _ClassVar[int]
+        is_reading: bool
+        error: str
+        directory: str
+        last_term: int
+        last_index: int
+        end_offset: int
+        last_write_ms: int
+        missing_offsets: int
+        first_missing: int
+        whole_term: int
+        whole_index: int
+        def __init__(self, is_reading: bool = ..., error: _Optional[str] = ..., directory: _Optional[str] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., missing_offsets: _Optional[int] = ..., first_missing: _Optional[int] = ..., whole_term: _Optional[int] = ..., whole_index: _Optional[int] = ...) -> None: ...
+    class Committed(_message.Message):
+        __slots__ = ("start_index", "base_offset", "prev_term", "prev_timestamp_ms", "last_index", "last_term", "headers")
+        START_INDEX_FIELD_NUMBER: _ClassVar[int]
+        BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        PREV_TERM_FIELD_NUMBER: _ClassVar[int]
+        PREV_TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
+        LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+        LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+        HEADERS_FIELD_NUMBER: _ClassVar[int]
+        start_index: int
+        base_offset: int
+        prev_term: int
+        prev_timestamp_ms: int
+        last_index: int
+        last_term: int
+        headers: bytes
+        def __init__(self, start_index: _Optional[int] = ..., base_offset: _Optional[int] = ..., prev_term: _Optional[int] = ..., prev_timestamp_ms: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., headers: _Optional[bytes] = ...) -> None: ...
     class Copy(_message.Message):
-        __slots__ = ("group", "closed", "term", "last_term", "last_index", "end_offset", "last_write_ms", "voters", "outgoing", "is_leader", "is_recovering")
+        __slots__ = ("group", "closed", "term", "last_term", "last_index", "end_offset", "last_write_ms", "voters", "outgoing", "is_leader", "is_recovering", "quarantined")
         GROUP_FIELD_NUMBER: _ClassVar[int]
         CLOSED_FIELD_NUMBER: _ClassVar[int]
         TERM_FIELD_NUMBER: _ClassVar[int]
@@ -484,6 +528,7 @@ class CopiesReply(_message.Message):
         OUTGOING_FIELD_NUMBER: _ClassVar[int]
         IS_LEADER_FIELD_NUMBER: _ClassVar[int]
         IS_RECOVERING_FIELD_NUMBER: _ClassVar[int]
+        QUARANTINED_FIELD_NUMBER: _ClassVar[int]
         group: int
         closed: str
         term: int
@@ -495,12 +540,15 @@ class CopiesReply(_message.Message):
         outgoing: _containers.RepeatedScalarFieldContainer[str]
         is_leader: bool
         is_recovering: bool
-        def __init__(self, group: _Optional[int] = ..., closed: _Optional[str] = ..., term: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., voters: _Optional[_Iterable[str]] = ..., outgoing: _Optional[_Iterable[str]] = ..., is_leader: bool = ..., is_recovering: bool = ...) -> None: ...
+        quarantined: CopiesReply.Quarantined
+        def __init__(self, group: _Optional[int] = ..., closed: _Optional[str] = ..., term: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., voters: _Optional[_Iterable[str]] = ..., outgoing: _Optional[_Iterable[str]] = ..., is_leader: bool = ..., is_recovering: bool = ..., quarantined: _Optional[_Union[CopiesReply.Quarantined, _Mapping]] = ...) -> None: ...
     COPIES_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_FIELD_NUMBER: _ClassVar[int]
     copies: _containers.RepeatedCompositeFieldContainer[CopiesReply.Copy]
     node_id: str
-    def __init__(self, copies: _Optional[_Iterable[_Union[CopiesReply.Copy, _Mapping]]] = ..., node_id: _Optional[str] = ...) -> None: ...
+    committed: CopiesReply.Committed
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopiesReply.Copy, _Mapping]]] = ..., node_id: _Optional[str] = ..., committed: _Optional[_Union[CopiesReply.Committed, _Mapping]] = ...) -> None: ...
 
 class ProblemsRequest(_message.Message):
     __slots__ = ()

@@ -1457,7 +1457,7 @@ class RecoverPartitionsResponse(_message.Message):
     def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
 
 class PartitionRecovery(_message.Message):
-    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "removed_retention_records", "sets_loss_guard")
+    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets", "records_loss", "removed_retention_records", "sets_loss_guard", "quarantined_directory", "missing_offsets", "first_missing", "unused_directories")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     IS_TABLE_FIELD_NUMBER: _ClassVar[int]
@@ -1471,6 +1471,10 @@ class PartitionRecovery(_message.Message):
     RECORDS_LOSS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_RETENTION_RECORDS_FIELD_NUMBER: _ClassVar[int]
     SETS_LOSS_GUARD_FIELD_NUMBER: _ClassVar[int]
+    QUARANTINED_DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    MISSING_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_MISSING_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     is_table: bool
@@ -1484,7 +1488,11 @@ class PartitionRecovery(_message.Message):
     records_loss: bool
     removed_retention_records: int
     sets_loss_guard: bool
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., removed_retention_records: _Optional[int] = ..., sets_loss_guard: bool = ...) -> None: ...
+    quarantined_directory: str
+    missing_offsets: int
+    first_missing: int
+    unused_directories: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ..., records_loss: bool = ..., removed_retention_records: _Optional[int] = ..., sets_loss_guard: bool = ..., quarantined_directory: _Optional[str] = ..., missing_offsets: _Optional[int] = ..., first_missing: _Optional[int] = ..., unused_directories: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "undo", "replicas")
