@@ -36,10 +36,12 @@ ADDED_FIELDS: Final = {
         "replicas_in_sync lag_records lag_bytes clock clock_ahead_ms unreachable tls_mode exposed"
         " unauthenticated",
         "stored_bytes disk_bytes free_bytes rates http_address workers",
+        "verified_ms",
     ],
     "PartitionInfo": ["replica_states", "is_pinned", "open_transaction"],
     "RecordData": ["timestamp"],
     "RecoveryReport": ["was_created"],
+    "ReplicaInfo": ["verified_ms"],
     "ReplicatedConfig": ["stream_port"],
     "ReplicationConfig": [
         "state_batch_bytes state_offset_bytes reserve_bytes clock_interval_s clock_tolerance_s "

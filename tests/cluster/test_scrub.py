@@ -1,6 +1,5 @@
 """``quorumlog cluster scrub`` on real nodes, and the times of the last verification."""
 
-import json
 import pty
 import subprocess
 import urllib.request
@@ -131,15 +130,14 @@ def test_a_scrub_repairs_active_segments_of_a_topic_a_table_and_the_metadata(
         flip(two, b"named-only-in-the-metadata"),
         flip(three, b"a value of the table"),
     }
-    report = json.loads(run(cluster.servers, "cluster", "scrub", "--json").stdout)
+    report = succeed_json(cluster.servers, "cluster", "scrub")
     found = [(each["node"], each["topic"]) for each in report["corrupt"]]
     assert found == [("node-1", "quiet")] * 2 + [("node-2", None), ("node-3", "settings")]
     offsets = [(each["first_offset"], each["next_offset"]) for each in report["corrupt"][:2]]
     assert offsets == [(2, 3), (7, 8)]
     assert {each["file"] for each in report["corrupt"]} == set(map(str, damaged))
-    assert report["is_intact"] == all(each["is_repaired"] for each in report["corrupt"])
-
-    wait_for("the repairs", lambda: run(cluster.servers, "cluster", "scrub").returncode == 0, 60)
+    assert all(each["is_repaired"] for each in report["corrupt"])
+    assert succeed(cluster.servers, "cluster", "scrub").endswith("no corruption\n")
     with client.consumer("quiet", follow=False) as consumer:
         assert [record.value for record in consumer] == values
     for path in damaged:
@@ -150,11 +148,19 @@ def test_a_scrub_covers_all_workers_and_does_not_verify_a_corrupt_only_copy(
     machine: NodeProcess,
 ) -> None:
     http, servers = free_address(), [machine.listen]
-    machine.start(NO_BACKGROUND | {"QUORUMLOG_WORKERS": "2", "QUORUMLOG_HTTP": http})
+    settings = NO_BACKGROUND | {"QUORUMLOG_WORKERS": "2", "QUORUMLOG_HTTP": http}
+    machine.start(settings)
     machine.wait_serving(60)
     with Client(*servers) as client:
         fill(client, "intact", partitions=4)
-        flip(machine.data, fill(client, "lone")[4])
+        values = fill(client, "lone")
+    # Otherwise the node would repair the batch from its memory.
+    assert machine.terminate() == 0
+    machine.start(settings)
+    machine.wait_serving(60)
+    with Client(*servers) as client:
+        wait_for("the workers", lambda: run(servers, "cluster", "scrub", "intact").returncode == 0)
+        flip(machine.data, values[4])
         result = run(servers, "cluster", "scrub", "--node", "a")
         assert result.returncode == 1
         assert "a+0: checked" in result.stdout

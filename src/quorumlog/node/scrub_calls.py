@@ -6,7 +6,7 @@ segments are read again. A place counts as repaired only if that read finds it i
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -23,6 +23,7 @@ from quorumlog.ports import Clock
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import GroupHost
+from quorumlog.replication.repair.damage import Outlook
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.system import ThreadExecutor
 from quorumlog.types import Index, RaftGroupId
@@ -36,8 +37,11 @@ _MAX_ITEMS: Final = 1000
 """Places in one response, and as many unchecked replicas."""
 _MAX_PLACES: Final = 10_000
 """A call checks no further segment after it has found so many."""
-_REPAIR_WAITS_S: Final = (0.2, 0.8, 2.0, 4.0)
+_RETRY_PAUSES_S: Final = (0.0, 1.0, 2.0, 4.0)
 """The pauses before the further checks of replicas that are damaged or closed."""
+_REPAIRS_S: Final = 30.0
+"""How long a call waits in all for repairs that are in progress."""
+_POLL_S: Final = 0.1
 
 
 class ScrubCalls:
@@ -93,9 +97,8 @@ class _Result:
     damaged: dict[Index | None, list[Finding]] = field(default_factory=dict)
 
     @property
-    def may_improve(self) -> bool:
-        """Whether a repair, or the opening of the replica, may be in progress."""
-        return bool(self.obstacle or self.damaged)
+    def is_verified(self) -> bool:
+        return not (self.obstacle or self.damaged)
 
 
 class _Call:
@@ -129,15 +132,18 @@ class _Call:
     ) -> tuple[list[pb.ScrubResponse.Place], list[pb.ScrubResponse.Unchecked]]:
         groups = await self._open(request)
         results = {group: _Result() for group in groups}
-        unfinished = groups
-        for wait_s in (0.0, *_REPAIR_WAITS_S):
+        await self._check_all(results)
+        deadline_s = asyncio.get_running_loop().time() + _REPAIRS_S
+        unfinished = results
+        for pause_s in _RETRY_PAUSES_S:
+            unfinished = {group: it for group, it in unfinished.items() if not it.is_verified}
             if not unfinished:
                 break
-            await asyncio.sleep(wait_s)
-            for group in unfinished:
-                await defer_if_long(Work.REQUEST)
-                await self._check(group, results[group])
-            unfinished = [group for group in unfinished if results[group].may_improve]
+            await asyncio.sleep(pause_s)
+            await self._wait_for_repairs(unfinished, deadline_s)
+            await self._check_all(unfinished)
+            lost = self._lost_groups()
+            unfinished = {group: it for group, it in unfinished.items() if group not in lost}
         corrupt = [
             _place_message(group, finding, _is_repaired(finding, result))
             for group, result in results.items()
@@ -164,6 +170,25 @@ class _Call:
                 lambda: sum(log.maintenance.size_bytes() for log in logs)
             )
         return sorted(groups)
+
+    async def _wait_for_repairs(self, groups: Collection[RaftGroupId], deadline_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
+                while any(map(self._host.repairs.is_examining, groups)):  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_S)
+
+    def _lost_groups(self) -> set[RaftGroupId]:
+        """The groups of whose damaged batches no copy is left."""
+        return {
+            group
+            for group, damage in self._host.repairs.damage().items()
+            if all(each.outlook is Outlook.LOST for each in damage)
+        }
+
+    async def _check_all(self, results: Mapping[RaftGroupId, _Result]) -> None:
+        for group, result in results.items():
+            await defer_if_long(Work.REQUEST)
+            await self._check(group, result)
 
     async def _check(self, group: RaftGroupId, result: _Result) -> None:
         """Make a pass over a replica. If there was one, check only what it has found damaged."""
