@@ -153,6 +153,14 @@ groups:
           summary: "{{ $labels.instance }} has found a damaged log."
           description: "See in its log whether the replica has recovered, and check the disk."
 
+      - alert: QuorumlogQuarantinedFiles
+        expr: quorumlog_quarantined_files{state="kept"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps quarantined files, which may contain erased records."
+          description: "`quorumlog cluster status` names them, and says how to read and delete them."
+
       - alert: QuorumlogCleaningFails
         expr: increase(quorumlog_cleaning_failures_total[10m]) > 0
         for: 15m

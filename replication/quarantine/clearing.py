@@ -2,13 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import ProtocolError, Unavailable
 from quorumlog.log.format.batch import BatchHeader, Kind
+from quorumlog.log.inspection.damage import Point
 from quorumlog.log.journal.entries import entries_of
 from quorumlog.log.segments.paths import (
     INDEX_SUFFIX,
@@ -215,7 +215,9 @@ class Clearing:
                 if batch.byte_position > place.byte_position:
                     missing = range(place.point.index, header.index)
                     is_lost = not rules.shares_history and await self._lacks(missing, committed)
-                    after = replace(place.point, index=header.index, offset=header.base_offset)
+                    after = Point(
+                        header.index, header.base_offset, header.term, header.timestamp_ms
+                    )
                     note(Place(batch.byte_position, after), is_lost)
                 if committed.needs_header(header.index):
                     committed = await self._committed(self._group, header.index)

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.errors import ConfigError, InvariantViolation, QuorumlogError, StorageError
-from quorumlog.log.segments.paths import parent_of
+from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.quarantine.folders import Folder, Source, find_folders
 from quorumlog.replication.quarantine.groups import Groups
@@ -47,6 +47,7 @@ class Remains(NamedTuple):
     files: int
     size_bytes: int
     reason: str
+    has_segments: bool
 
 
 class QuarantineReconciler:
@@ -143,7 +144,9 @@ class QuarantineReconciler:
         reason = clearing.reason
         if not reason and clearing.waited_s > MAX_WAIT_S:
             reason = "no replica has confirmed them for an hour" + (f" ({error})" if error else "")
-        left = Remains(clearing.folder, len(listing.sizes), sum(listing.sizes.values()), reason)
+        sizes = listing.sizes.values()
+        has_segments = bool(first_indexes_of(list(listing.segments)))
+        left = Remains(clearing.folder, len(sizes), sum(sizes), reason, has_segments)
         if reason and not any(it.folder == left.folder and it.reason for it in self.remains):
             _log.warning(
                 "quarantined_files_kept",

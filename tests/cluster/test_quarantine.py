@@ -1,5 +1,8 @@
 """Quarantined files on real nodes."""
 
+import re
+import shlex
+import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -9,6 +12,7 @@ import pytest
 from examples.local_cluster import LocalCluster
 from quorumlog import Client
 from quorumlog.eventstore import NewEvent
+from support.command_line import run, succeed
 from support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -55,3 +59,37 @@ def test_an_erased_stream_does_not_stay_in_a_quarantined_directory(
         "the directory to be removed", lambda: not list(victim.data.glob("groups/*.damaged-*"))
     )
     assert files_with(victim.data, b"street-5-035")
+
+
+def test_the_status_names_what_a_repair_has_removed_until_its_advice_is_followed(
+    tmp_path: Path,
+) -> None:
+    with LocalCluster(tmp_path, nodes=1) as single, Client(*single.servers) as client:
+        (node,) = single.nodes
+        client.create_topic("orders", partitions=1, replicas=1)
+        with client.producer("orders") as producer:
+            for value in b"before", b"the damaged one", b"after":
+                producer.send(value)
+                producer.flush()
+        assert node.terminate() == 0
+        (segment,) = files_with(node.data, b"the damaged one")
+        segment.write_bytes(segment.read_bytes().replace(b"damaged one", b"damaged 0ne"))
+        succeed(single.servers, "log", "repair", str(node.data), "--yes")
+        node.start()
+        node.wait_serving()
+
+        def problems() -> list:
+            return [it for it in client.cluster_status().problems if it.name == "QuarantinedFiles"]
+
+        wait_for("the problem", problems)
+        (problem,) = problems()
+        assert "quarantined files of orders/0, which may contain erased records" in problem.message
+        (folder,) = segment.parent.glob("removed-*")
+        kept = b"".join(path.read_bytes() for path in folder.glob("*.log"))
+        assert b"damaged 0ne" in kept
+        assert b"before" not in kept
+        assert b"after" not in kept
+        dump, delete = re.findall(r"`(.+?)`", problem.action)
+        assert "offsets [1, 2)" in run(single.servers, *shlex.split(dump)[1:]).stdout
+        subprocess.run(delete, shell=True, check=True)
+        wait_for("the problem to end", lambda: not problems())

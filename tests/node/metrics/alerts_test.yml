@@ -413,6 +413,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_quarantined_files{job="quorumlog",instance="a",state="kept"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogQuarantinedFiles
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, state: kept, severity: warning}
+            exp_annotations:
+              summary: "a keeps quarantined files, which may contain erased records."
+              description: "`quorumlog cluster status` names them, and says how to read and delete them."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_quarantined_files{job="quorumlog",instance="a",state="waiting"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogQuarantinedFiles
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_object_storage_failures_total{job="quorumlog",instance="a"}', values: 0+1x60}
     alert_rule_test:
       - eval_time: 30m

@@ -118,6 +118,15 @@ def test_a_problem_of_a_counter_ends_after_its_time(name, family, labels, minute
     assert found_in(*before, *[after] * (minutes + 1)) == []
 
 
+def test_the_advice_for_a_full_disk_names_quarantined_files():
+    (plain,) = found_in({f.DISK_FULL: {(): 1}})
+    assert "uarantined" not in plain.action
+    sizes = {("kept",): 3 * 2**20, ("waiting",): 5 * 2**20}
+    (problem,) = found_in({f.DISK_FULL: {(): 1}, f.QUARANTINED_BYTES: sizes})
+    assert "Quarantined files take 3.0 MiB" in problem.action
+    assert "deletes 5.0 MiB of quarantined files" in problem.action
+
+
 def test_a_disk_is_slow_only_if_it_stays_slow():
     def flushes(slow):
         histogram = Histogram()

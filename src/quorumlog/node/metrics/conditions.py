@@ -115,6 +115,7 @@ class NodeFacts:
         waiting_moves: why moves of partitions wait, by the name of the partition.
         late_purges: the worst partition of each topic, by the topic's label in the metrics.
         damaged: the way out for each damaged only copy, by the name of the partition.
+        quarantined: a description and an action for each folder of quarantined files that stay.
         other_clusters: a message and an action for each node of another cluster.
     """
 
@@ -127,6 +128,7 @@ class NodeFacts:
     waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     late_purges: Mapping[str, LatePurge] = field(default_factory=dict, kw_only=True)
     damaged: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    quarantined: Sequence[tuple[str, str]] = field(default=(), kw_only=True)
     other_clusters: Sequence[tuple[str, str]] = field(default=(), kw_only=True)
 
 
@@ -293,11 +295,21 @@ def _metrics_incomplete(node: NodeFacts) -> Iterator[Finding]:
 
 def _disk_full(node: NodeFacts) -> Iterator[Finding]:
     if node.metrics.value(f.DISK_FULL):
-        yield Finding(
-            f"{node.name} refuses records, because its disk is full",
+        action = (
             "Free space, lower the retention of topics, or purge those in `quorumlog topic list "
-            "--deleted` that you do not need.",
+            "--deleted` that you do not need."
         )
+        if kept_bytes := node.metrics.value(f.QUARANTINED_BYTES, "kept"):
+            action += (
+                f" Quarantined files take {kept_bytes / 2**20:,.1f} MiB: the problem "
+                "QuarantinedFiles says how to delete them."
+            )
+        if waiting_bytes := node.metrics.value(f.QUARANTINED_BYTES, "waiting"):
+            action += (
+                f" The node deletes {waiting_bytes / 2**20:,.1f} MiB of quarantined files as its "
+                "replicas catch up, so start the other nodes if they are down."
+            )
+        yield Finding(f"{node.name} refuses records, because its disk is full", action)
 
 
 def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
@@ -379,6 +391,13 @@ def _corruption(node: NodeFacts) -> Iterator[Finding]:
             f"{node.name} has found a damaged log in the last hour",
             "See in its log whether the replica has recovered, and check the disk.",
         )
+
+
+def _quarantined_files(node: NodeFacts) -> Iterator[Finding]:
+    if node.metrics.value(f.QUARANTINED_FILES, "kept"):
+        unnamed = [("quarantined files", "See quarantined_files_kept in its log.")]
+        for what, action in node.quarantined or unnamed:
+            yield Finding(f"{node.name} keeps {what}", action)
 
 
 def _object_storage_fails(node: NodeFacts) -> Iterator[Finding]:
@@ -652,6 +671,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "LoopBlocked": ("warning", _loop_blocked),
     "SlowDisk": ("warning", _slow_disk),
     "Corruption": ("warning", _corruption),
+    "QuarantinedFiles": ("warning", _quarantined_files),
     "CleaningFails": ("warning", _cleaning_fails),
     "ObjectStorageFails": ("warning", _object_storage_fails),
     "ErasureStuck": ("warning", _erasure_stuck),

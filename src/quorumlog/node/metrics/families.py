@@ -270,6 +270,13 @@ DAMAGED_ONLY_COPIES = _gauge(
     "quorumlog_damaged_only_copies",
     "Open partitions with one replica in which the node has found corruption since its start.",
 )
+QUARANTINED_FILES = _gauge(
+    "quorumlog_quarantined_files",
+    "Quarantined files. Those that are `waiting` are deleted once their partition confirms them. "
+    "Those that are `kept` need an operator.",
+    "state",
+)
+QUARANTINED_BYTES = _gauge("quorumlog_quarantined_bytes", "The size of these files.", "state")
 EXPIRED_RECORDS = _counter(
     "quorumlog_retention_deleted_records_total", "Offsets that this node deleted as leader."
 )

@@ -33,6 +33,7 @@ from quorumlog.node.metrics.group_lag import GroupLagMetrics
 from quorumlog.node.metrics.limit_use import LimitMetrics
 from quorumlog.node.metrics.partitions import PartitionMetrics, peer_labels
 from quorumlog.node.metrics.problems import ProblemWatch
+from quorumlog.node.metrics.quarantine import kept_files
 from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
@@ -136,6 +137,7 @@ class NodeMetrics:
             bucket_fault=lambda: controller.bucket.reason,
             late_purges=lambda: partitions.late_purges,
             damaged=self._damaged,
+            quarantined=lambda: kept_files(controller),
             other_clusters=other_clusters,
         )
 
@@ -255,6 +257,11 @@ class NodeMetrics:
         samples.set(f.DISK_FULL, host.space.is_low)
         samples.set(f.CORRUPTIONS, host.counts.corruptions)
         samples.set(f.DAMAGED_ONLY_COPIES, len(host.damaged_only_copies()))
+        remains = self._controller.quarantine.remains
+        for state, is_kept in ("waiting", False), ("kept", True):
+            found = [each for each in remains if bool(each.reason) == is_kept]
+            samples.set(f.QUARANTINED_FILES, sum(each.files for each in found), state)
+            samples.set(f.QUARANTINED_BYTES, sum(each.size_bytes for each in found), state)
         indexes = self._controller.key_indexes.values()
         samples.set(f.UNINDEXED_RECORDS, sum(index.missing_records for index in indexes))
         samples.set(f.EXPIRED_RECORDS, cleaned.expired_records)

@@ -73,6 +73,7 @@ class ProblemWatch:
         bucket_fault: Callable[[], str] = str,
         late_purges: Callable[[], Mapping[str, LatePurge]] = dict,
         damaged: Callable[[], Mapping[str, str]] = dict,
+        quarantined: Callable[[], Sequence[tuple[str, str]]] = tuple,
         other_clusters: Callable[[], Sequence[tuple[str, str]]] = tuple,
     ) -> None:
         """
@@ -85,9 +86,11 @@ class ProblemWatch:
             bucket_fault: returns why the node cannot read the cluster's objects.
             late_purges: returns the partitions with too many aborted transactions.
             damaged: returns the way out for each damaged only copy, by the name of the partition.
+            quarantined: returns a description and an action for each folder of files that stay.
             other_clusters: returns a message and an action for each node of another cluster.
         """
         self._damaged = damaged
+        self._quarantined = quarantined
         self._late_purges = late_purges
         self._other_clusters = other_clusters
         self._bucket_fault = bucket_fault
@@ -135,6 +138,7 @@ class ProblemWatch:
                 waiting_moves=self._waiting_moves(),
                 late_purges=self._late_purges(),
                 damaged=self._damaged(),
+                quarantined=self._quarantined(),
                 other_clusters=self._other_clusters(),
             )
             problems = problems_of(facts)
