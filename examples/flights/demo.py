@@ -1,5 +1,5 @@
-"""The steps of the demo: produce all flights, kill a leader meanwhile, and replay and check all
-records beside a service."""
+"""The steps of the demo: produce all flights, kill a leader meanwhile, flip a bit in a leader's log,
+and replay and check all records beside a service."""
 
 import asyncio
 import contextlib
@@ -11,6 +11,7 @@ from typing import Final
 from rich.console import Console
 
 from examples.flights import service
+from examples.flights.bad_disk import FlippedBit, flip_bit
 from examples.flights.check import ReplayCheck, Verdict
 from examples.flights.dataset import Flight
 from examples.flights.display import progress, say, summary
@@ -45,11 +46,18 @@ async def run_demo(cluster: LocalCluster, flights: Sequence[Flight], console: Co
         )
         load_s, outage = await _load_through_outage(client, cluster, flights, console)
         await _wait_for_catch_up(client)
+        flipped = await flip_bit(client, TOPIC, cluster)
+        say(
+            console,
+            "bad disk",
+            f"flipped a bit in record {flipped.offset} of partition 0 on its leader, "
+            f"{flipped.node.name}",
+        )
         replay = await _replay_beside_service(client, cluster.servers, flights, console)
     verdict = replay.verdict
     for error in verdict.examples:
         say(console, "check", error)
-    summary(console, _figures(load_s, outage, replay), verdict.passed)
+    summary(console, _figures(load_s, outage, flipped, replay), verdict.passed)
     return verdict.passed
 
 
@@ -130,7 +138,7 @@ async def _show_progress(show: Callable[[int], None], acknowledgements: Acknowle
             await asyncio.sleep(_REFRESH_S)
 
 
-def _figures(load_s: float, outage: Outage, replay: Replay) -> dict[str, str]:
+def _figures(load_s: float, outage: Outage, flipped: FlippedBit, replay: Replay) -> dict[str, str]:
     verdict = replay.verdict
     megabytes = verdict.size_bytes / 1e6
 
@@ -148,6 +156,7 @@ def _figures(load_s: float, outage: Outage, replay: Replay) -> dict[str, str]:
         "service without the replay": latency(replay.service_before),
         "service during the replay": latency(replay.service_during),
         "time without a leader": f"{outage.without_leader_s:.2f} s",
+        "flipped bit": "repaired" if flipped.is_repaired else "not read from the disk",
         "lost": f"{verdict.lost:,}",
         "duplicates": f"{verdict.duplicates:,}",
         "damaged": f"{verdict.damaged:,}",

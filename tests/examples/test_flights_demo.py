@@ -38,9 +38,10 @@ async def test_the_demo_prints_the_latency_with_and_without_the_replay(tmp_path,
 
     monkeypatch.setattr("examples.flights.demo.kill_leader", kill_node)
     output = io.StringIO()
-    flights = [Flight(b"N%d" % (number % 50), b"%d" % number) for number in range(3000)]
+    flights = [Flight(b"N%d" % (number % 50), b"flight %d." % number) for number in range(3000)]
     with LocalCluster(tmp_path, 3) as cluster:
         assert await run_demo(cluster, flights, Console(file=output, width=100))
+    assert "flipped a bit in record 0 of partition 0" in output.getvalue()
     for phase in ("without", "during"):
         row = rf"service {phase} the replay\W+p50 [\d.,]+ ms, p99 [\d.,]+ ms"
         assert re.search(row, output.getvalue())
