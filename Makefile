@@ -38,7 +38,7 @@ $(STAMP): pyproject.toml tools/setup.sh
 	@touch $(STAMP)
 
 .PHONY: run
-run: setup ## The demo: three nodes, 336,776 real records, a killed leader, a checked replay beside a service
+run: setup ## The demo: three nodes, 336,776 real records, a killed leader, a flipped bit, a checked replay
 	@$(BIN)/python -m examples.flights
 
 .PHONY: orders
@@ -169,6 +169,10 @@ sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
 .PHONY: storage
 storage: setup ## Crash logs, and fail and fill their disks: SEEDS=1000 START=0 JOBS=2
 	PYTHONPATH=src:tests $(BIN)/python -m sim.storage --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
+
+.PHONY: corruption
+corruption: setup ## Damage four batches of three replicas in all 4,096 ways: MODE=running JOBS=2
+	PYTHONPATH=src:tests $(BIN)/python -m sim.corruption_table $(if $(MODE),--mode $(MODE)) --jobs $(JOBS)
 
 .PHONY: bootstrap
 bootstrap: setup ## Let nodes form clusters while everything breaks: SEEDS=1000 START=0 JOBS=2

@@ -563,9 +563,9 @@ class Replica:
         if self.takes_part:
             self.driver.give_up_leadership()
 
-    def hand_over_to_ready(self) -> bool:
+    def hand_over_to_ready(self, event: str = "leadership_given_up_for_loading") -> bool:
         """Transfer leadership to a ready voter that keeps up with the log, even if this leader
-        does not serve yet. Returns whether a transfer has begun."""
+        does not serve yet. Logs ``event``, and returns whether a transfer has begun."""
         leadership = self.core.leadership
         if leadership is None or leadership.is_transferring or leadership.is_changing_members:
             return False
@@ -577,7 +577,7 @@ class Replica:
             return False
         # The last one may have declined.
         self._last_successor = min(able, key=lambda voter: voter == self._last_successor)
-        _log.info("leadership_given_up_for_loading", group=self.group, to=self._last_successor)
+        _log.info(event, group=self.group, to=self._last_successor)
         self.driver.guarded(self.driver.transfer_leadership, self._last_successor)
         return True
 

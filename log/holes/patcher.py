@@ -18,7 +18,7 @@ from quorumlog.log.reading.lookup import Lookup
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
 from quorumlog.log.segments.index_files import seal_of, write_index
-from quorumlog.log.segments.mark import MARKS_START
+from quorumlog.log.segments.mark import MARKS_START, MarkPages
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.segment_header import SegmentHeader, read_header
@@ -209,6 +209,23 @@ class Patcher:
         """As :meth:`overwrite`, for the page with the header of the segment."""
         with self._exclusive(segment):
             self._write(segment.path, 0, header.encode().ljust(MARKS_START, b"\0"))
+
+    def restore_mark(self, segment: Segment) -> bool:
+        """Write the mark of a segment again, if both of its copies are damaged and the log still
+        knows it. Returns whether it has. Raises as :meth:`overwrite`."""
+        disk = self._files.disk
+        with self._exclusive(segment), closing(disk.open(segment.path)) as file:
+            marks = MarkPages()
+            if marks.load(file) is not None:
+                return False
+            if segment.path == self._writer.path:
+                self._flusher.store_mark()
+                return True
+            if segment.mark is None:
+                return False
+            marks.store(file, segment.mark)
+            file.sync()
+            return True
 
     @contextmanager
     def _exclusive(self, segment: Segment) -> Iterator[None]:

@@ -159,6 +159,10 @@ class Flusher:
                 self._guarded(self._writer.sync_mark, limits)
             return self._writer.durable_start
 
+    def store_mark(self) -> None:
+        """Write the mark of the open segment again, durably. The caller has paused the flushes."""
+        self._guarded(self._writer.sync_mark, self._limits_for_files())
+
     def reserve_space(self) -> None:
         """See :meth:`quorumlog.log.writing.deferral.Deferral.reserve_space`."""
         state = self._state

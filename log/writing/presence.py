@@ -95,7 +95,7 @@ class Presence:
             try:
                 if self._disk.identity_of(writer.path) != writer.identity:
                     return "another file: it was replaced"
-                if self._is_emptied():
+                if self._is_emptied() and not self._put_header_back():
                     return "a file without its batches: it was emptied or overwritten"
             except (FileNotFoundError, NotADirectoryError):
                 is_deleted = True
@@ -112,6 +112,13 @@ class Presence:
             return True
         self._checked_index = writer.next_index
         return False
+
+    def _put_header_back(self) -> bool:
+        """A page of zeros in the place of the header loses nothing, if the batches follow it."""
+        if not self._writer.put_header_back():
+            return False
+        self.put_back_count += 1
+        return True
 
     def _put_back(self) -> bool:
         if self._home is None or self._find_home() != self._home:

@@ -16,7 +16,7 @@ from typing import Final
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
-from quorumlog.log.format.batch import Batch, BatchHeader
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
 from quorumlog.log.memory.pending import (
     AppendWork,
     Limits,
@@ -187,6 +187,18 @@ class SegmentWriter:
     def has_header(self) -> bool:
         """Whether the file has anything in the place of its header. Raises OSError."""
         return any(self._file.read_at(0, HEADER_BYTES))
+
+    def put_header_back(self) -> bool:
+        """Write the header again if the file has all its bytes, and begins with a batch. Durable on
+        return. Raises as ``perform``."""
+        file = self._file
+        if file.size_bytes() < self._byte_position or not any(
+            file.read_at(DATA_START, HEADER_SIZE)
+        ):
+            return False
+        file.write_at(0, [self._segment.header.encode()])
+        self._sync(file)
+        return True
 
     def put_back(self) -> None:
         """Copy the open file, which was deleted, to its path, and continue in the copy. Durable on

@@ -80,12 +80,13 @@ def read_quarantined(
 
 
 def _match_of(log: Log, question: CopyQuestion) -> Match:
+    different = Match.NEWER if log.last_term > question.last_term else Match.DIFFERENT
     if question.anchor_index > log.last_index:
-        return Match.SAME if log.last_term == question.anchor_term else Match.DIFFERENT
+        return Match.SAME if log.last_term == question.anchor_term else different
     if question.anchor_index < log.start_index - 1:
         return Match.UNKNOWN
     try:
         term = log.term_at(question.anchor_index)
     except (Corrupt, Unreadable):
         return Match.UNKNOWN
-    return Match.SAME if term == question.anchor_term else Match.DIFFERENT
+    return Match.SAME if term == question.anchor_term else different

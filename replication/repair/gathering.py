@@ -48,12 +48,12 @@ class Gathered:
     Attributes:
         sources: where the batches came from.
         obstacle: why a copy that exists, or may exist, was not used.
-        differing: the members whose logs do not have the anchor.
+        is_superseded: a member with a later term does not have the anchor.
     """
 
     sources: list[str] = field(default_factory=list)
     obstacle: str = ""
-    differing: set[NodeId] = field(default_factory=set)
+    is_superseded: bool = False
 
     def add_source(self, source: str) -> None:
         if source not in self.sources:
@@ -110,7 +110,7 @@ class Gatherer:
         for _ in range(_MAX_CONFIRMATIONS):
             if index > through:
                 break
-            question = CopyQuestion(0, index, through, 0, through, 0)
+            question = CopyQuestion(0, index, through, 0, through, 0, 0)
             async with aclosing(self._answers(question)) as answers:
                 async for _, answer in answers:
                     if answer.checked_through >= index:
@@ -151,12 +151,13 @@ class Gatherer:
         if batches := _fitting(filling, log.slice_in_memory(index, size_bytes), later):
             return MEMORY, batches
         last_index = filling.hole.after.index - 1
-        question = CopyQuestion(0, index, last_index, size_bytes, anchor.index, anchor.term)
+        question = CopyQuestion(
+            0, index, last_index, size_bytes, anchor.index, anchor.term, log.last_term
+        )
         changed: tuple[str, list[Batch]] = "", []
         async with aclosing(self._answers(question)) as answers:
             async for peer, answer in answers:
-                if answer.match is Match.DIFFERENT:
-                    gathered.differing.add(peer)
+                gathered.is_superseded |= answer.match is Match.NEWER
                 batches = _fitting(filling, self._usable(filling, answer, gathered), later)
                 if batches and (filling.hole.header is None or filling.is_identical(batches[0])):
                     return peer, batches

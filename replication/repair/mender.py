@@ -425,9 +425,9 @@ class Mender:
     def _begin_hand_over(self, replica: Replica) -> bool:
         """Rarely, because a leader takes no writes during a transfer, which may be declined."""
         now_s = self._loop.time()
-        if replica.serving and now_s - self._handed_over_at >= _HAND_OVER_INTERVAL_S:
+        is_due = replica.serving and now_s - self._handed_over_at >= _HAND_OVER_INTERVAL_S
+        if is_due and replica.hand_over_to_ready("leadership_given_up_for_damage"):
             self._handed_over_at = now_s
-            replica.give_up_leadership()
         return replica.transferring
 
     async def _hand_over(self, replica: Replica, deadline_s: float) -> bool:

@@ -17,7 +17,7 @@ from quorumlog.errors import ProtocolError
 from quorumlog.replication.catch_up.messages import COPY_ANSWER, COPY_QUESTION
 from quorumlog.types import Buffer
 
-_QUESTION: Final = struct.Struct("<B6Q")
+_QUESTION: Final = struct.Struct("<B7Q")
 _ANSWER: Final = struct.Struct("<B6Q")
 
 
@@ -32,14 +32,17 @@ class Match(IntEnum):
     """It has another batch there, or ends before it in another term."""
     QUARANTINED = 3
     """It was given up, and may be of another history."""
+    NEWER = 4
+    """It is different, and ends in a later term than the log of the question."""
 
 
 @dataclass(frozen=True, slots=True)
 class CopyQuestion:
     """Asks for about ``max_bytes`` of the batches from ``first_index`` through ``through_index``.
 
-    The *anchor* is the last of them, or a later batch of the sender whose term it knows. With
-    a ``max_bytes`` of 0, it only asks how far the receiver can read them.
+    The *anchor* is the last of them, or a later batch of the sender whose term it knows.
+    ``last_term`` is that of the sender's log. With a ``max_bytes`` of 0, it only asks how far the
+    receiver can read them.
     """
 
     nonce: int
@@ -48,6 +51,7 @@ class CopyQuestion:
     max_bytes: int
     anchor_index: int
     anchor_term: int
+    last_term: int
 
     def encode(self) -> bytes:
         return _QUESTION.pack(COPY_QUESTION, *astuple(self))

@@ -23,7 +23,7 @@ from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_damage
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import Segment
-from quorumlog.log.segments.segment_header import HEADER_BYTES
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
 from quorumlog.replication.repair.damage import NO_COPY, Damage, Outlook, Repair, covers
 from quorumlog.replication.repair.gathering import (
     MAX_GATHERED_BYTES,
@@ -68,7 +68,7 @@ class Outcome:
         found: the indexes of all holes.
         is_unfinished: there is more to do at once.
         needs_reopening: the log was opened around a hole that is filled now.
-        beyond_repair: the segment is missing, foreign or without a header. Or the leader has
+        beyond_repair: the segment is missing, foreign or without a header. Or a later leader has
             replaced batches in or after a hole whose terms are unknown.
         is_restorable: it is missing, but can be created again as one hole.
     """
@@ -155,7 +155,7 @@ class SegmentRepair:
         return outcome
 
     async def _check_header(self, segment: Segment) -> None:
-        """Write a damaged header again. Raises Corrupt if it cannot be known."""
+        """Write a damaged header or mark again. Raises Corrupt if the header cannot be known."""
         log, disk = self._replica.log, self._around.disk
         await self._write(log.check_open_segment)  # it puts a deleted one back
         try:
@@ -171,11 +171,17 @@ class SegmentRepair:
                 raise Corrupt(self._path, 0, "the header of a segment", "corrupt data") from error
             header = former
             await self._write(partial(self._patcher.overwrite_header, segment, header))
-            nothing = range(header.base_offset, header.base_offset)
-            self._outcome.found.append(range(header.first_index, header.first_index))
-            self.repairs.append(self._repair(nothing, 0, HEADER_BYTES, ()))
+            self._note_first_pages(header)
         if segment.is_loaded and header != segment.header:
             raise Corrupt(self._path, 0, "the segment", "another one")
+        if await self._write(partial(self._patcher.restore_mark, segment)):
+            self._note_first_pages(header)
+
+    def _note_first_pages(self, header: SegmentHeader) -> None:
+        """A part of a segment without batches was damaged, and is written again."""
+        self._outcome.found.append(range(header.first_index, header.first_index))
+        nothing = range(header.base_offset, header.base_offset)
+        self.repairs.append(self._repair(nothing, 0, HEADER_BYTES, ()))
 
     async def _fill(self, written: WrittenSegment, hole: Hole, gatherer: Gatherer) -> None:
         term, anchor = await self._read(partial(_identity_of, self._replica.log, hole))
@@ -185,17 +191,18 @@ class SegmentRepair:
             if self._may_give_up(hole, missing):
                 filling.give_up(missing)
                 gathered.add_source(NO_COPY)
-        await self._store(written, filling, gathered)
+        filled_bytes = await self._store(written, filling, gathered)
+        rest = replace(hole, byte_position=hole.byte_position + filled_bytes)
         if filling.missing and hole.next_header is not None:
             await self._write(partial(self._patcher.bridge, written, hole.next_header, hole.end))
         core = self._replica.core
         for missing in filling.missing:
             outlook = Outlook.SILENT if gatherer.silent else Outlook.LOST
-            self._note(hole, missing, outlook, gathered.obstacle, tuple(gatherer.silent))
+            self._note(rest, missing, outlook, gathered.obstacle, tuple(gatherer.silent))
             # Raft cannot find where the logs part without the terms.
-            is_replaced = core.leader_id in gathered.differing and term is None
+            is_replaced = gathered.is_superseded and term is None and not filled_bytes
             if is_replaced and missing.after.index - 1 > core.commit_index:
-                got = "destroyed headers among batches that the leader has replaced"
+                got = "destroyed headers among batches that a later leader has replaced"
                 self._outcome.beyond_repair = Corrupt(
                     self._path, hole.byte_position, "batches", got
                 )
@@ -209,15 +216,16 @@ class SegmentRepair:
         is_deleted = missing.after.offset < machine.first_offset + has_only_records
         return is_deleted or covers(self._accepted, missing.indexes)
 
-    async def _store(self, written: WrittenSegment, filling: Filling, gathered: Gathered) -> None:
-        """Write the first batches of the hole that ``filling`` has, or leave them to a rewrite."""
+    async def _store(self, written: WrittenSegment, filling: Filling, gathered: Gathered) -> int:
+        """Write the first batches of the hole that ``filling`` has, or leave them to a rewrite.
+        Returns the number of bytes that it has written."""
         hole, outcome = filling.hole, self._outcome
         cipher = SegmentCipher.open(self._replica.log.keys, written.segment.header, self._path)
         data = await self._read(partial(filling.stored_bytes, cipher))
         stored = filling.stored
         is_whole = stored.after.index == hole.after.index
         if not (data or is_whole):
-            return
+            return 0
         batches = stored.after.index - hole.before.index
         repair = self._repair(stored.offsets, batches, len(data), tuple(gathered.sources))
         outcome.is_unfinished |= not (is_whole or filling.missing)
@@ -226,12 +234,12 @@ class SegmentRepair:
             self.repairs.append(repair)
             is_hidden = hole.header is None or hole.header.kind is Kind.CONFIG
             was_opened_around = written.has_partial_index or self._replica.may_hide_members
-            outcome.needs_reopening |= is_whole and is_hidden and was_opened_around
-            return
+            outcome.needs_reopening |= is_hidden and was_opened_around
+            return len(data)
         if obstacle := self._rewrite_obstacle or await self._lack_of_space(written):
             outcome.is_unfinished = False
             self._note(hole, stored, Outlook.DELAYED, obstacle, ())
-            return
+            return 0
         if not is_whole:
             data += bytes(
                 hole.size_bytes - len(data) if fits else len(data)
@@ -240,6 +248,7 @@ class SegmentRepair:
         rewrite.replacements.append((hole, data))
         rewrite.repairs.append(repair)
         rewrite.changes_records |= not fits
+        return 0
 
     async def _overwrite(self, written: WrittenSegment, hole: Hole, data: bytes) -> bool:
         """False: the disk refuses, but a new file may get other sectors."""
@@ -282,8 +291,8 @@ class SegmentRepair:
     async def _read(self, read: Callable[[], T]) -> T:
         return await self._around.reads.in_thread(read, Work.CATCH_UP)
 
-    async def _write(self, write: Callable[[], None]) -> None:
-        await self._around.executor.run(write)
+    async def _write(self, write: Callable[[], T]) -> T:
+        return await self._around.executor.run(write)
 
 
 def _identity_of(log: Log, hole: Hole) -> tuple[Term | None, Anchor]:
