@@ -1,5 +1,5 @@
-"""The steps of the demo: produce all flights, kill a leader meanwhile, flip a bit in a leader's log,
-and replay and check all records beside a service."""
+"""The steps of the demo: produce all flights, kill a leader meanwhile, flip a bit in a leader's
+log, and replay and check all records beside a service."""
 
 import asyncio
 import contextlib
