@@ -436,12 +436,15 @@ class KeyIndex:
         """As :meth:`needs_maintenance`, but also during the pause after a failure."""
         return self._store.needs_maintenance(now_s) and not self._is_stopped
 
-    def maintain(self, now_s: float) -> None:
-        """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex."""
+    def maintain(self, now_s: float) -> QuorumlogError | None:
+        """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex, and
+        returns any other error, after which the work pauses."""
         try:
             self._maintain(now_s)
         except QuorumlogError as error:
             self.pause_maintenance(now_s, error)
+            return error
+        return None
 
     def _maintain(self, now_s: float) -> None:
         self._store.maintain(now_s)

@@ -12,7 +12,7 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.errors import Corrupt, ProtocolError, QuorumlogError
+from quorumlog.errors import Corrupt, ProtocolError, QuorumlogError, StorageError
 from quorumlog.log.format.batch import (
     ENCRYPTION_OVERHEAD_BYTES,
     HEADER_SIZE,
@@ -66,6 +66,8 @@ class Positions:
 
     Attributes:
         suspects: some offsets whose rows have failed. The ``PositionWriter`` takes them out.
+        damage: why the writer could not read a segment. A node takes it out to repair the segment,
+            and the writer then tries again.
     """
 
     def __init__(self, state: LogState, files: SegmentFiles, lookup: Lookup) -> None:
@@ -73,6 +75,7 @@ class Positions:
         self.files = files
         self.lookup = lookup
         self.suspects: set[int] = set()
+        self.damage: StorageError | None = None
 
     @property
     def last_final_index(self) -> int:

@@ -9,7 +9,14 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.errors import Corrupt, KeyMissing, OffsetOutOfRange, QuorumlogError, WrongKey
+from quorumlog.errors import (
+    Corrupt,
+    KeyMissing,
+    OffsetOutOfRange,
+    QuorumlogError,
+    StorageError,
+    WrongKey,
+)
 from quorumlog.log.format.batch import HEADER_SIZE, PLAIN_SHAPE
 from quorumlog.log.format.runs import INDEX_AT, find_run
 from quorumlog.log.positions.file import (
@@ -59,6 +66,8 @@ class PositionWriter:
         self._segments: Sequence[Segment] = ()
         self._finished: set[Segment] = set()
         """Those of ``_segments`` that have all their rows, or get no more."""
+        self._corrupt: set[Segment] = set()
+        """Those of ``_finished`` that get more rows after a repair."""
         self._idle_index = -1
         """The last final batch when a step has last found nothing to do."""
         self._failure = ""
@@ -68,6 +77,8 @@ class PositionWriter:
         """Whether :meth:`step` may have work. Reads no disk."""
         if not self._view.needs_positions:
             return False
+        if self._corrupt and self._positions.damage is None:
+            return True
         segments = self._state.layout.segments
         has_grown = self._idle_index != self._positions.last_final_index
         return has_grown or segments is not self._segments or bool(self._positions.suspects)
@@ -80,6 +91,8 @@ class PositionWriter:
         except (QuorumlogError, OSError) as error:
             if isinstance(error, OSError) and is_interruption(error):
                 raise
+            if isinstance(error, StorageError):
+                self._positions.damage = error
             if not self._state.is_closed and self._failure != str(error):
                 self._failure = str(error)
                 _log.warning("positions_not_written", error=self._failure)
@@ -96,6 +109,9 @@ class PositionWriter:
         if segments is not self._segments:
             self._segments = segments
             self._finished.intersection_update(segments)
+        if self._positions.damage is None:
+            self._finished -= self._corrupt
+            self._corrupt.clear()
         if not self._has_space():
             return False
         if self._positions.suspects:
@@ -108,8 +124,12 @@ class PositionWriter:
             try:
                 if self._advance(number, final_index):
                     return True
-            except (Corrupt, KeyMissing, WrongKey):
-                self._finished.add(segments[number])  # reads and the scrubber report these
+            except Corrupt as error:
+                self._finished.add(segments[number])
+                self._corrupt.add(segments[number])
+                self._positions.damage = error
+            except (KeyMissing, WrongKey):
+                self._finished.add(segments[number])  # reads report these
         if len(self._finished) >= len(segments) - 1:
             self._idle_index = final_index
         return bool(self._positions.suspects)

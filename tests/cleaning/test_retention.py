@@ -14,6 +14,7 @@ from quorumlog.cleaning.retention import (
 from quorumlog.control.loop import ReconcileLoop
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.metadata._pb import metadata_pb2 as pb
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.machine import PartitionMachine
@@ -293,15 +294,16 @@ STATES = ReplicationConfig(state_interval_bytes=1000)
 """Snapshots are saved so often that a start reads only a small part of the log."""
 
 
-def damage_a_header(kept: Kept, node: NodeId, number: int) -> None:
-    """Damage the header of a sealed segment while the node is down."""
+def damage_a_header(kept: Kept, node: NodeId, number: int, byte_position: int = 16) -> None:
+    """Damage a header in a sealed segment while the node is down."""
     disk, directory = kept.cluster.disks[node], f"groups/{GROUP}"
     names = sorted(name for name in disk.list_directory(directory) if name.endswith(".log"))
-    disk.flip_bit(f"{directory}/{names[number]}", 16, 0)
+    disk.flip_bit(f"{directory}/{names[number]}", byte_position, 0)
 
 
+@pytest.mark.parametrize("byte_position", [16, DATA_START + 16], ids=["segment", "batch"])
 @simulated
-async def test_segments_before_a_damaged_one_are_deleted_without_another_copy() -> None:
+async def test_a_damaged_header_does_not_stop_retention_without_another_copy(byte_position) -> None:
     kept = Kept(1, retention_records=6)
     kept.replication = STATES
     leader = await kept.open()
@@ -309,12 +311,12 @@ async def test_segments_before_a_damaged_one_are_deleted_without_another_copy() 
     segments = leader.log.segments()
     node = kept.cluster.nodes[0]
     kept.cluster.power_cut(node)
-    damage_a_header(kept, node, 5)
+    damage_a_header(kept, node, 5, byte_position)
     leader = await kept.open()
     await kept.turns()
-    # The end of the segment before the damaged one is unknown, so that segment remains.
-    assert leader.log.start_offset == segments[4].base_offset > 0
-    assert leader.log.start_index == segments[4].first_index
+    first_kept = next(each for each in segments if each.next_offset > 30 - 6)
+    assert leader.log.start_offset == first_kept.base_offset > segments[5].base_offset
+    assert leader.log.start_index == first_kept.first_index
     assert leader.failure is None
     await kept.cluster.close()
 
@@ -333,7 +335,7 @@ async def test_a_replica_is_repaired_after_retention_found_damage() -> None:
     assert kept.cluster.replicas[node].failure is None
     await kept.turns(10)
     replicas = {each: kept.cluster.hosts[each].replicas[GROUP] for each in kept.cluster.nodes}
-    assert replicas[node] is not kept.cluster.replicas[node]
+    assert kept.cluster.hosts[node].counts.corruptions == 1
     await until(lambda: len({replica.applied_index for replica in replicas.values()}) == 1)
     assert len({replica.log.start_offset for replica in replicas.values()}) == 1
     await kept.cluster.close()

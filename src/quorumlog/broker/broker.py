@@ -719,7 +719,8 @@ class Broker:
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
-            Corrupt: the records are damaged, and no other node has a copy.
+            Corrupt: the first batch is damaged, and no copy of it is left.
+            Unavailable: the first batch is damaged, and not repaired yet.
             Unavailable, StorageError: the records are in the bucket, and cannot be read.
             CodecUnavailable: this node lacks the library for a translation.
         """

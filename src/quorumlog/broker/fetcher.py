@@ -14,15 +14,11 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.broker.response_memory import Hold, ResponseMemory
 from quorumlog.broker.translation import needs_translation, translated
-from quorumlog.errors import (
-    Corrupt,
-    NotLeader,
-    OffsetOutOfRange,
-)
+from quorumlog.errors import NotLeader, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
@@ -128,15 +124,12 @@ class Fetcher:
             self.count(replica.group, count, len(data))
             return Fetch(data, stop, start, end, is_filtered=True)
         fetch: Fetch | None
-        try:
-            if offset < replica.log.start_offset:
-                fetch = await self._download(read, wanted)
-            elif wanted is not None:
-                fetch = await self._scan(read, wanted)
-            else:
-                fetch = self._read_near_end(read) or await self._replay(read)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        if offset < replica.log.start_offset:
+            fetch = await self._download(read, wanted)
+        elif wanted is not None:
+            fetch = await self._scan(read, wanted)
+        else:
+            fetch = self._read_near_end(read) or await self._replay(read)
         if fetch is None:
             return await self.fetch(replica, offset, max_bytes, wanted, methods, isolation, hold)
         if aborted is not None:
@@ -171,10 +164,7 @@ class Fetcher:
         aborted = machine.transactions.aborted if isolation is _STABLE else None
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end)
-        try:
-            fetch = self._read_near_end(_Read(replica, offset, max_bytes, start, end), is_shared)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        fetch = self._read_near_end(_Read(replica, offset, max_bytes, start, end), is_shared)
         if fetch is None:
             return Fetch(b"", offset, start, end)
         if aborted is not None:
@@ -218,35 +208,27 @@ class Fetcher:
         _, end = self._range_around(replica, offset, Isolation.ALL)
         if offset < replica.log.start_offset:
             return await self._uploaded(replica).time_spans(offset)
+        step = partial(self._scans.time_spans, replica.log, offset, end)
         try:
-            spans = await self._scans.time_spans(replica.log, offset, end)
+            spans = await replica.reads.retrying(step)
         except OffsetOutOfRange:
             if offset >= replica.log.start_offset:
                 raise
             spans = []
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
         # The records may have been deleted, or have moved to the bucket, during the step.
         return spans if offset >= replica.log.start_offset else []
 
     async def start_of_last(self, replica: Replica, count: int, end: int) -> int:
         from quorumlog.partition.record_counts import RecordCounts
 
-        counts = RecordCounts(replica, self._bucket)
-        try:
-            return await counts.start_of_last(count, end)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        return await RecordCounts(replica, self._bucket).start_of_last(count, end)
 
     async def unread(self, replica: Replica, positions: Sequence[int]) -> "dict[int, Unread]":
         from quorumlog.partition.record_counts import RecordCounts
         from quorumlog.status.backlogs import COUNT_S
 
         until_s = asyncio.get_running_loop().time() + COUNT_S
-        try:
-            return await RecordCounts(replica, None, until_s).unread(positions)
-        except Corrupt as error:
-            self._raise_damaged(replica, error)
+        return await RecordCounts(replica, None, until_s).unread(positions)
 
     # -- the steps of a fetch --------------------------------------------------------------------
 
@@ -320,8 +302,9 @@ class Fetcher:
     async def _scan(self, read: _Read, wanted: ReadFilter) -> Fetch:
         """Filter a limited part of the local log."""
         log, offset = read.replica.log, read.offset
+        step = partial(self._scans.step, log, offset, read.end, wanted, read.max_bytes)
         try:
-            data, stop = await self._scans.step(log, offset, read.end, wanted, read.max_bytes)
+            data, stop = await read.replica.reads.retrying(step)
         except OffsetOutOfRange:
             if offset < start_of(read.replica):
                 raise
@@ -356,12 +339,6 @@ class Fetcher:
             # With `fetch`, so that no other object gets its id.
             shared = self._translations.put(key, (fetch, result))
         return shared[1]
-
-    def _raise_damaged(self, replica: Replica, error: Corrupt) -> NoReturn:
-        if not self._host.report_damage(replica.group, error):
-            raise self._host.with_advice(error) from error
-        # Other nodes have the records, and one of them will be the leader soon.
-        raise NotLeader("this node's replica of the partition is damaged") from error
 
     def _uploaded(self, replica: Replica) -> UploadedRecords:
         return UploadedRecords(replica, self._bucket)

@@ -335,9 +335,7 @@ class NodeTables:
         from quorumlog.tables.clock import Writers
         from quorumlog.tables.server import TableServer
 
-        log = PartitionTableLog(
-            partition, self._known_metadata.cluster_id, self._host.report_damage
-        )
+        log = PartitionTableLog(partition, self._known_metadata.cluster_id)
         writers = Writers(_writer_of(self._node_id), self._reading_of)
         guard = partial(self._check_loss_guards, name)
         server = TableServer(name, partition.group, log, self, self._clock, writers, guard)

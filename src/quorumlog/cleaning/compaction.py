@@ -161,7 +161,9 @@ class CompactionReconciler:
 
     async def _step(self, partition: OpenPartition) -> bool:
         """Take the next step in one partition, and return whether there was one."""
-        segments, _ = await partition.replica.trimmer.segments_before_damage()
+        segments, damage = await partition.replica.trimmer.segments_before_damage()
+        if damage is not None:
+            partition.replica.reads.report(damage)
         state = partition.machine.compaction
         if partition.config.cleanup == SCAVENGE:
             return await self._advance(partition, segments)

@@ -81,8 +81,6 @@ class OpenPartitions:
         self._host = host
         self._metadata = metadata
         self._confirm = confirm
-        self._damaged: dict[RaftGroupId, Replica] = {}
-        """Replicas with a damaged segment that was already logged."""
 
     def __aiter__(self) -> AsyncIterator[OpenPartition]:
         groups = [partition.group for _, partition in self._metadata.groups_of(self._node_id)]
@@ -136,23 +134,15 @@ class OpenPartitions:
         except InvariantViolation as error:
             replica.fail(error)
         except Corrupt as error:
-            self.report_damage(replica, error)
+            replica.reads.report(error)
         except (QuorumlogError, OSError) as error:
+            if isinstance(error, StorageError):  # perhaps a sector that cannot be read
+                replica.reads.report(error)
             self.cleaned.failures += 1
             _log.warning(failed_event, group=replica.group, error=str(error))
         except Exception as error:
             # A bug: fence this replica, and continue with the other partitions.
             replica.fail(error)
-
-    def report_damage(self, replica: Replica, error: StorageError) -> None:
-        """Log once that a segment cannot be read, and let the host repair the replica."""
-        if self._damaged.get(replica.group) is replica:
-            return
-        self._damaged[replica.group] = replica
-        damage = error.damage if isinstance(error, Corrupt) else str(error)
-        _log.warning("retention_met_damage", group=replica.group, error=damage)
-        if isinstance(error, Corrupt) and self._host.replicas.get(replica.group) is replica:
-            self._host.report_damage(replica.group, error)
 
 
 class _Pass(AsyncIterator[OpenPartition]):

@@ -181,7 +181,7 @@ class RetentionReconciler:
         segments, damage = await replica.trimmer.segments_before_damage()
         if damage is not None:
             # Segments before the damaged one are deleted nevertheless: the disk may be full.
-            self.partitions.report_damage(replica, damage)
+            replica.reads.report(damage)
         is_busy = self._roll(replica, self.ages.of(replica, _RETENTION), limits)
         is_older = self.ages.is_older(replica, _RETENTION, limits.age_s)
         if replica.serving and replica.group not in self._proposed:
@@ -257,8 +257,7 @@ class RetentionReconciler:
         if counts_bytes and limits.bytes is not None:
             try:
                 segments = await counts.with_committed_sizes(segments, limits.bytes)
-            except Corrupt as damage:
-                self.partitions.report_damage(replica, damage)
+            except (Corrupt, Unavailable):  # the other limits still apply
                 limits = replace(limits, bytes=None)
         newest_from = await self._start_of_newest(replica, counts, limits)
         counted = self._parts(partition, segments)
@@ -275,8 +274,7 @@ class RetentionReconciler:
         try:
             if limits.records is not None:
                 return await counts.start_of_newest(limits.records) or -1
-        except Corrupt as damage:
-            self.partitions.report_damage(replica, damage)
+        except Corrupt:
             # The disk may be full, so retention continues if the partition knows of no holes.
             offsets = range(start_of(replica), stable_offset_of(replica))
             if limits.records is not None and is_full(replica, offsets):

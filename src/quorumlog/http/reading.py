@@ -18,7 +18,14 @@ from quorumlog.broker.response_memory import UNCOUNTED_BYTES
 from quorumlog.client.consuming.consumed import LazyRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
-from quorumlog.errors import InvalidArgument, InvalidBatch, NotFound, NotLeader, OffsetOutOfRange
+from quorumlog.errors import (
+    Corrupt,
+    InvalidArgument,
+    InvalidBatch,
+    NotFound,
+    NotLeader,
+    OffsetOutOfRange,
+)
 from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import HOLD_S, MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
@@ -154,6 +161,7 @@ class Reading:
         self, kept_bytes: int = 0, wanted: ReadFilter | None = None
     ) -> AsyncGenerator[ConsumedRecord, None]:
         """Return the records up to the known ends. Partitions take turns, also across requests.
+        Before a lost batch it ends early if it has returned records, and the next call raises.
 
         Args:
             kept_bytes: the memory that the caller needs for them.
@@ -163,13 +171,19 @@ class Reading:
         positions = self.cursor.positions
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + SCAN_S
+        has_records = False
         while behind := self._behind():
             for partition in behind:
                 # This moves the partition to the end of the cursor, so that the others come first
                 # if the page ends here.
                 offset = positions[partition] = positions.pop(partition)
                 self._around_offset = None
-                fetched = await self._fetch(partition, offset, kept_bytes, wanted)
+                try:
+                    fetched = await self._fetch(partition, offset, kept_bytes, wanted)
+                except Corrupt:
+                    if has_records:
+                        return
+                    raise
                 stop = self._stops[partition]
                 next_offset, end = fetched.next_offset, fetched.high_watermark
                 slices: Iterable[PageSlice] = _slices(fetched, stop)
@@ -184,6 +198,7 @@ class Reading:
                         if number % _RECORDS_PER_CHECK == 0 or record.headers:
                             await defer_if_long(Work.READ)
                         positions[partition] = record.offset + 1
+                        has_records = True
                         yield record
                 del slices  # the next fetch may wait for memory
                 positions[partition] = min(next_offset, stop)

@@ -25,6 +25,7 @@ from itertools import takewhile
 from typing import Final, TypeVar
 
 from quorumlog.errors import (
+    Corrupt,
     InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
@@ -134,7 +135,13 @@ class PartitionKeyIndex:
 
     async def open(self) -> None:
         """Raises StorageError."""
-        await self._executor.run(self._index.open)
+        try:
+            await self._executor.run(self._index.open)
+        except StorageError as error:
+            self.replica.reads.report(error)
+            if isinstance(error, Corrupt):  # the store is open by then
+                await self._executor.run(self._index.close)
+            raise
         self._note_build()
 
     def _note_build(self) -> None:
@@ -173,7 +180,7 @@ class PartitionKeyIndex:
             raise LookupNeeded(self._wait_for_store)
         try:
             prepared = self.lookups.prepare(draft, conditions)
-        except IndexBehind:
+        except (IndexBehind, Corrupt):
             if conditions is not None:
                 raise
             return PreparedBatch(draft, (), ())
@@ -241,7 +248,7 @@ class PartitionKeyIndex:
         step = partial(index.advance, through, self._appends.versions_of, is_step)
         while True:
             covered_index, discards = index.covered_index, index.discards
-            await self._executor.run(step)
+            await self.replica.reads.retrying(partial(self._executor.run, step))
             self._stall = ""
             if index.discards != discards:
                 self._note_build()
@@ -261,8 +268,13 @@ class PartitionKeyIndex:
         is_built = index.successor is None and not self._is_building()
         steps = _MERGE_STEPS if is_busy and is_built else 0
         while (steps > 0 or index.is_crowded()) and index.needs_maintenance(now_s()):
-            await self._executor.run(partial(index.maintain, now_s()))
+            await self._maintain_once(now_s())
             steps -= 1
+
+    async def _maintain_once(self, now_s: float) -> None:
+        failure = await self._executor.run(partial(self._index.maintain, now_s))
+        if isinstance(failure, StorageError):  # a conversion reads the log
+            self.replica.reads.report(failure)
 
     @property
     def backlog(self) -> Backlog | None:
@@ -276,7 +288,12 @@ class PartitionKeyIndex:
         return Backlog(KEY_INDEX, done, replica.high_watermark.value, self._stall)
 
     def maintain(self) -> None:
-        """Flush, merge or convert the store in the background, as far as that is due."""
+        """Flush, merge or convert the store in the background, as far as that is due. Also report
+        what the writer of the position files could not read."""
+        log = self.replica.log
+        if log.needs_positions and log.positions.damage is not None:
+            self.replica.reads.report(log.positions.damage)
+            log.positions.damage = None
         if self._maintaining is None and self._needs_maintenance():
             self._maintaining = _start(self._maintain())
 
@@ -293,7 +310,7 @@ class PartitionKeyIndex:
                 if index.successor is not None and index.successor.lacks_older:
                     await self._add_some_uploaded(index.successor)
                 else:
-                    await self._executor.run(partial(index.maintain, now_s()))
+                    await self._maintain_once(now_s())
                 await defer(Work.MAINTENANCE)
         except DamagedIndex as error:
             self._damaged(error)

@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from quorumlog.errors import InvariantViolation, NotLeader
+from quorumlog.errors import InvariantViolation, NotLeader, StorageError
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend, PreparedBatch
 from quorumlog.log.key_index.index import KeyIndex
@@ -146,7 +146,10 @@ class KeyLookups:
         if not self._appends.has_followed:
             if self._appends.backlog() > _LOOP_RECORDS:
                 raise WouldBlock
-            cached(self._appends.follow)
+            try:
+                cached(self._appends.follow)
+            except StorageError:
+                raise WouldBlock from None  # a thread can wait for the repair of a corrupt batch
 
     async def follow(self) -> None:
         """As :meth:`KeyedAppends.follow`, which holds until the next ``await``. Also raises

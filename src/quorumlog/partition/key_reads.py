@@ -11,7 +11,7 @@ from functools import partial
 from math import ceil
 from typing import Final
 
-from quorumlog.errors import OffsetOutOfRange
+from quorumlog.errors import OffsetOutOfRange, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.store import Entry
@@ -57,7 +57,7 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
 
     Raises:
         OffsetOutOfRange: the start of the log has passed one of them meanwhile.
-        Corrupt, StorageError, LogFenced, Closed
+        Corrupt, Unavailable, StorageError, LogFenced, Closed
     """
     page = PageReader(entries)
     loaded: Stored = {}
@@ -74,8 +74,8 @@ async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReade
                 return page
         except CacheUnknown:
             return await replica.reads.in_thread(partial(_completed, replica.log, page))
-        except WouldBlock:
-            pass
+        except (WouldBlock, StorageError):
+            pass  # a thread reads it, and waits for the repair of a corrupt batch
         else:
             await defer_if_long(Work.READ)
             continue

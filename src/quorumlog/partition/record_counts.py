@@ -172,7 +172,9 @@ class RecordCounts:
     async def _blocks(self, end: int, *, skips_full: bool) -> AsyncIterator[Block]:
         """Consecutive blocks before ``end``, newest first. They stop where counting has to."""
         log = self._replica.log
-        segments, _ = await self._replica.trimmer.segments_before_damage()
+        segments, _ = await self._replica.reads.retrying(
+            self._replica.trimmer.segments_before_damage
+        )
         self._known.local.keep_only(log, segments)
         for info in reversed(segments):
             offsets = range(max(info.base_offset, log.start_offset), end)

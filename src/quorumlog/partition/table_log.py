@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from quorumlog.errors import Corrupt, NotLeader
+from quorumlog.errors import NotLeader
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.partition.client_state import seal_checkpoint
 from quorumlog.partition.client_state_commands import SetCheckpoint, client_state_draft
@@ -22,24 +22,17 @@ from quorumlog.partition.leader import LedPartition
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.rows import committed_batches
-from quorumlog.types import Offset, RaftGroupId
+from quorumlog.types import Offset
 
 
 class PartitionTableLog:
     """The :class:`~quorumlog.tables.ports.TableLog` on a replica of a partition."""
 
-    def __init__(
-        self,
-        partition: LedPartition,
-        cluster_id: str,
-        report_damage: Callable[[RaftGroupId, Corrupt], bool],
-    ) -> None:
-        """This node need not lead ``partition``. ``report_damage`` returns whether the replica is
-        going to be repaired."""
+    def __init__(self, partition: LedPartition, cluster_id: str) -> None:
+        """This node need not lead ``partition``."""
         self.replica = partition.replica
         self._partition = partition
         self._seal = seal_checkpoint(cluster_id)
-        self._report_damage = report_damage
         self._on_change: Callable[[], None] = lambda: None
         self._was_leader = self.replica.core.leadership is not None
 
@@ -85,13 +78,7 @@ class PartitionTableLog:
 
     async def read(self, offset: int, max_bytes: int, work: Work) -> tuple[Sequence[Batch], int]:
         read = partial(committed_batches, self.replica.log, offset, max_bytes, self.end)
-        try:
-            return await self.replica.read(read, work)
-        except Corrupt as error:
-            # If the replica is going to be repaired, the client should ask another node.
-            if not self._report_damage(self.replica.group, error):
-                raise
-            raise NotLeader("this node's replica of the table is damaged") from error
+        return await self.replica.read(read, work)
 
     def append(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":
         # The latest state includes the commands that are appended and not committed yet.

@@ -14,7 +14,14 @@ from abc import ABC, abstractmethod
 from random import Random
 from typing import Final, Generic, TypeGuard, TypeVar
 
-from quorumlog.errors import NotLeader, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
+from quorumlog.errors import (
+    Corrupt,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumlogError,
+    Unavailable,
+)
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.runtime.backoff import Backoff
 
@@ -92,7 +99,7 @@ class LeaderSearch(ABC, Generic[T]):
             if is_silence and is_cause and left_s < _SHORT_ATTEMPT_S:
                 return
         self.failure = error
-        self._refused_by = address if _is_refusal(error) else None
+        self._refused_by = address if _is_refusal(error) or isinstance(error, Corrupt) else None
 
     async def _pause(
         self, backoffs: dict[tuple[float, float], Backoff], rng: Random | None, attempt_s: float

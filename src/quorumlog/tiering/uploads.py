@@ -410,7 +410,7 @@ class UploadReconciler:
             return 0
         segments, damage = await replica.trimmer.segments_before_damage()
         if damage is not None:
-            self._partitions.report_damage(replica, damage)
+            replica.reads.report(damage)
         is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
         due = find_deletable(segments, limits, is_older, stable_offset_of(replica))
         start = replica.log.start_offset
@@ -457,12 +457,17 @@ class UploadReconciler:
         folder = partition_folder(self._metadata.cluster_id, replica.group)
         # A page may list only committed objects. So one command adds no more than fill a page.
         room = catalog.page_objects - len(catalog.recent) % catalog.page_objects
+
+        def encode(index: Index, offset: Offset, applied: Index) -> tuple[bytes, Extent]:
+            # The iterators are created here, because a read begins again after a repair.
+            batches = _batches(log, index, end, applied, config.object_bytes)
+            batches = _only_committed(_beginning_at(index, offset, batches), aborted)
+            return encode_object(batches, config.keys, config.block_bytes, attempt)
+
         async with together() as uploads:
             for _ in range(min(room, _MAX_UPLOADS)):
-                batches = _batches(log, index, end, replica.applied_index, config.object_bytes)
-                batches = _only_committed(_beginning_at(index, offset, batches), aborted)
-                encode = partial(encode_object, batches, config.keys, config.block_bytes, attempt)
-                catalog = await self._start_upload(uploads, catalog, folder, encode)
+                read = partial(encode, index, offset, replica.applied_index)
+                catalog = await self._start_upload(uploads, replica, catalog, folder, read)
                 index, offset = catalog.recent[-1].next_index, catalog.recent[-1].next_offset
                 if offset >= end:
                     break
@@ -484,6 +489,7 @@ class UploadReconciler:
     async def _start_upload(
         self,
         uploads: asyncio.TaskGroup,
+        replica: Replica,
         catalog: Catalog,
         folder: str,
         encode: Callable[[], tuple[bytes, Extent]],
@@ -493,7 +499,7 @@ class UploadReconciler:
         """
         await self._slots.acquire()
         try:
-            data, extent = await self._host.reads.in_thread(encode, Work.MAINTENANCE)
+            data, extent = await replica.reads.in_thread(encode, Work.MAINTENANCE)
             after = catalog.with_object(folder, extent)
             name = after.object_name(catalog.next_number, extent)
             upload = uploads.create_task(self._storage.put(name, data))

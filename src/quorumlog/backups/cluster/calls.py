@@ -25,6 +25,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
 from quorumlog.errors import (
+    Corrupt,
     NodeTooOld,
     NotFound,
     QuorumlogError,
@@ -390,12 +391,15 @@ class _Rounds(LeaderSearch[tuple[str, MessageT]]):
         self._untried = None
         if self._too_old is not None:
             raise self._too_old
-        if self.timeout_s is None:
+        # With Corrupt, the leader has asked all other replicas, so waiting would not help.
+        if self.timeout_s is None or isinstance(failure, Corrupt):
             raise self.final_error(failure) from failure
 
     def final_error(self, failure: QuorumlogError) -> QuorumlogError:
         error = Unavailable(f"{self.what} is not available: {failure}")
-        return error if self.timeout_s is None else gave_up(error, self.timeout_s)
+        if self.timeout_s is None or isinstance(failure, Corrupt):
+            return error
+        return gave_up(error, self.timeout_s)
 
 
 def is_transient(error: QuorumlogError) -> bool:

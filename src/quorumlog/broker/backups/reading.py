@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, NotFound, NotLeader
+from quorumlog.errors import Closed, IndexOutOfRange, LogFenced, NotFound, NotLeader
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch, join_batches
@@ -97,7 +97,7 @@ class LogReading:
         Raises:
             NotLeader, Unavailable.
             NotFound: the metadata of this node does not have the Raft group.
-            Corrupt: the log is damaged, and no other node has a copy.
+            Corrupt: the batch ``index`` is damaged, and no copy of it is left.
         """
         if group != METADATA_GROUP and self._metadata().group(group) is None:
             raise NotFound(f"there is no partition with Raft group {group}")
@@ -113,16 +113,11 @@ class LogReading:
             return await self._read_applied(replica, index, wants_state)
         except (NotLeader, Closed, LogFenced) as error:
             raise NotLeader(leader=self._address_of(replica.core.leader_id)) from error
-        except Corrupt as error:
-            # If the replica can be recovered from another node, the caller should ask there.
-            if not self._host.report_damage(group, error):
-                raise
-            raise NotLeader("this node's replica of the partition is damaged") from error
 
     async def _read_applied(self, replica: Replica, index: int, wants_state: bool) -> LogPart:
         size_bytes = 0
         if wants_state and _compaction_of(replica) != NOT_COMPACTED:
-            segments, _ = await replica.trimmer.segments_before_damage()
+            segments, _ = await replica.reads.retrying(replica.trimmer.segments_before_damage)
             size_bytes = sum(each.size_bytes for each in segments)
         read_batches = None if wants_state else replica.log.committed_slice
         read = partial(_read, replica.log, index, replica.applied_index, read_batches)

@@ -35,6 +35,7 @@ from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     Closed,
+    Corrupt,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -365,6 +366,8 @@ class PartitionReader(Generic[V]):
         limit_s = self._options.retry_timeout_s
         if until_s - self._progress_s >= limit_s:
             raise self._services.nodes.unserved(self.topic, self.partition, error, limit_s)
+        if isinstance(error, Corrupt):
+            raise error  # no replica has the batch, so the program should not wait for the timeout
         if isinstance(error, ProtocolError):
             self._damaged += 1
             if self._damaged >= DAMAGED_LIMIT:

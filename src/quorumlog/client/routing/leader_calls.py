@@ -32,6 +32,7 @@ from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import (
+    Corrupt,
     NodeTooOld,
     NotFound,
     QuorumlogError,
@@ -179,6 +180,8 @@ class _Call(LeaderSearch[MessageT]):
     async def check_retry(self, address: str, error: QuorumlogError) -> None:
         if self.doubt is not None:
             self.doubt.note(error)
+        elif isinstance(error, Corrupt):
+            raise error  # the leader has asked all other replicas
         await self.calls.note_failure(self.topic, self.partition, address, error, self.topic_id)
         self.failures += 1
         if self.repetition is not None:

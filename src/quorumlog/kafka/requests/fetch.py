@@ -47,6 +47,7 @@ from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.fetch_session import Followed, FollowedTopic, is_full
 from quorumlog.kafka.topic_ids import topic_with_uuid
+from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
@@ -80,6 +81,8 @@ _PAUSE_PER_PARTITION_S: Final = 50e-6
 _LONGEST_PAUSE_S: Final = 0.01
 """A full request costs the node and the client something for each partition, however few records it
 gets. So a consumer that has got all records gets the next ones only after a pause."""
+
+_FETCH_WITH_STORAGE_ERROR: Final = 6
 
 _STABLE, _ALL = Isolation.STABLE, Isolation.ALL  # an attribute of an enum is slow
 _TOPIC: Final = attrgetter("topic")
@@ -223,6 +226,13 @@ def _quiet(followed: Followed, version: int) -> bytes:
     return followed.quiet_result
 
 
+def _for_version(code: Code, version: int) -> Code:
+    """As in Kafka, a client that does not know the storage error gets another one that it
+    retries."""
+    is_unknown = code is Code.KAFKA_STORAGE_ERROR and version < _FETCH_WITH_STORAGE_ERROR
+    return Code.NOT_LEADER_OR_FOLLOWER if is_unknown else code
+
+
 def _abandon(task: asyncio.Task[Fetch]) -> None:
     if not task.cancel() and not task.cancelled():
         task.exception()  # asyncio would log an error that was never read
@@ -324,7 +334,7 @@ class _Passes:
                 if not read.takes_markers and read.position < read.end:
                     await self._hide_last_hole(read)
             except QuorumlogError as error:
-                read.result.error_code = call.failed(error)
+                read.result.error_code = _for_version(call.failed(error), call.version)
                 read.set_range(-1, -1)
                 followed.unwatch()
             if read.result.error_code or read.has_more:
