@@ -26,7 +26,11 @@ class Groups(Protocol):
 
 
 class OneGroup:
-    """The :class:`Groups` of a host whose group has a fixed size, and is never compacted."""
+    """The :class:`Groups` of a host with one group, which is never compacted."""
+
+    def __init__(self) -> None:
+        self.began_alone = True
+        """Whether this node was the first and only voter. The owner sets it when it knows."""
 
     def is_compacted(self, group: RaftGroupId) -> bool:
         return False
@@ -35,7 +39,7 @@ class OneGroup:
         return False
 
     def may_have_grown(self, group: RaftGroupId) -> bool:
-        return False
+        return self.began_alone
 
     async def committed_elsewhere(self, group: RaftGroupId, first_index: int) -> None:
         return None

@@ -25,7 +25,9 @@ from quorumlog.errors import (
 )
 from quorumlog.node.storage import DataDirectory
 from quorumlog.runtime.system import SystemDisk
+from support.events import logged
 from support.replicated_group import Ledger
+from support.waiting import until
 
 _TIMEOUT_S = 20.0
 
@@ -128,6 +130,20 @@ async def test_a_node_that_lost_its_disk_is_no_member_until_it_is_admitted(nodes
     # The three new nodes have a majority, so an old one can be removed.
     await nodes.stop(next(n for n in nodes.running if n not in (lost, leader.node)))
     assert await follower.propose(b"y") == b"2"
+
+
+@pytest.mark.long
+async def test_a_quarantined_log_is_deleted_after_the_resync(nodes: Nodes) -> None:
+    await nodes.running["a"].propose(b"x")
+    name = (await nodes.follower()).node
+    assert await nodes.lines(name) == ["x"]
+    await nodes.stop(name)
+    (nodes.directory / name / "groups/1/hard-state").unlink()
+    with logged("quarantine_cleared") as events:
+        await nodes.start(name)
+        await until(lambda: not events.empty(), _TIMEOUT_S)
+    assert not list((nodes.directory / name).glob("groups/*.damaged-*"))
+    assert await nodes.lines(name) == ["x"]
 
 
 @pytest.mark.long

@@ -7,6 +7,8 @@ import pytest
 from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_outdated
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import VoteResponse
+from quorumlog.replication.quarantine.groups import OneGroup
+from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
 from sim.raft.single import ME, A, B, append_request, make_leader, vote_request
 from support.moving_cluster import MovingCluster, without_checks
 from support.replica_cluster import GROUP, Cluster, draft, values_of
@@ -146,6 +148,12 @@ async def test_a_replica_that_has_led_a_term_twice_is_recognised_after_a_restart
     await asyncio.sleep(10)
     expected = [bytes(draft(each).body) for each in (b"early", b"right")]
     assert [values_of(each) for each in cluster.replicas.values()] == [expected] * 3
+
+    quarantine = QuarantineReconciler(cluster.hosts[first], OneGroup(), None)
+    await quarantine.reconcile()
+    kept = b"".join(it or b"" for it in part_of(await files.read(), f"{GROUP}.damaged-1").values())
+    assert (kept.count(b"early"), kept.count(b"wrong")) == (0, writes)
+    assert [bool(each.reason) for each in quarantine.remains] == [True] * bool(writes)
     await cluster.close()
 
 

@@ -239,7 +239,8 @@ class Replicated:
     def _begin(self) -> list[asyncio.Task[None]]:
         _log.info("replicated_started", node=self._node_id, listen=self._listen)
         warn_if_exposed(self._listen, self._certificates)
-        quarantine = QuarantineReconciler(self._host, OneGroup(), self.config._log().keys)
+        self._only_group = OneGroup()
+        quarantine = QuarantineReconciler(self._host, self._only_group, self.config._log().keys)
         return [
             *([asyncio.create_task(self._certificates.watch())] if self._certificates else []),
             asyncio.create_task(self._enter_group()),
@@ -458,6 +459,7 @@ class Replicated:
             self._peers.cluster_id = identity.cluster_id
             voters = Members(tuple(seat.node_id for seat in identity.voters))
             self._peers.set_peers(voters.voters)
+            self._only_group.began_alone = voters.voting == (self._node_id,)
             await self._host.open_group(GROUP, voters, self._group_machine, self.config._log())
         except QuorumlogError as error:
             self._fail(error)

@@ -106,6 +106,8 @@ def test_the_printed_last_resort_revives_a_partition_whose_replicas_have_the_sam
         nodes = list(cluster.nodes.values())
         for node in nodes:
             damage(await stop(cluster, node))
+            # With term and vote, the replica would keep its log.
+            node.disk.remove(f"{REPLICA}/hard-state")
         with logged("recovering_without_leader") as events:
             for node in nodes:
                 cluster.restart(node)
