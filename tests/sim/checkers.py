@@ -5,7 +5,7 @@ compares a state only if its state machine was called. At the end of a run, all 
 again. :mod:`sim.history` contains the history of each group, and the checks of it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -27,13 +27,18 @@ from sim.expected_states import ExpectedStates
 from sim.history import GroupHistory, Violation
 from sim.machine_faults import AgeWatch
 from sim.network import FIRST_RESERVED_GROUP
-from sim.node import DATA_DIRECTORY, SimNode
+from sim.node import SimNode, directory_of
 from sim.process import Process
 from sim.reassignment import MetadataChecker
-from sim.replica_checks import check_deposed, check_quiesced, check_recovered, check_vote_kept
+from sim.replica_checks import (
+    check_deposed,
+    check_full_vote,
+    check_quiesced,
+    check_recovered,
+    check_vote_kept,
+)
 from sim.tracked_replica import TrackedReplica
 
-_SLICE_BYTES = 1 << 20
 _APPEND_REQUEST_TYPE = 3
 _NO_LIMIT = 1 << 64
 
@@ -66,16 +71,16 @@ class Checker(ConvergenceChecks):
         super().__init__(nodes)
         self.checked = 0
         self.ages: AgeWatch | None = None
+        self.may_move = False
+        """Whether replicas are reassigned in this run."""
+        self._vote_requests: dict[tuple[str, int, int], VoteRequest] = {}
+        """By candidate, group and term."""
         self._metadata = MetadataChecker(nodes, self.histories)
         self._seen: dict[tuple[NodeId, int], _Seen] = {}
         self._open: dict[Process, dict[RaftGroupId, TrackedReplica]] = {}
         """The replicas that each process has opened and not deleted."""
         self._states = ExpectedStates()
         self._violation: Violation | None = None
-
-    @property
-    def had_bit_flip(self) -> bool:
-        return any(node.had_bit_flip for node in self._nodes.values())
 
     def history(self, group: int) -> GroupHistory:
         found = self.histories.get(group)
@@ -102,6 +107,30 @@ class Checker(ConvergenceChecks):
             seen = self._seen[node, group] = _Seen()
         return seen
 
+    # -- for the faults ------------------------------------------------------------------------
+
+    def is_durable_on(self, node: NodeId, group: int, index: int, term: int) -> bool:
+        """Whether ``node`` has made this batch durable. It may have deleted it since, as old."""
+        seen = self._seen.get((node, group), _Seen())
+        is_known = index <= min(seen.durable_index, len(seen.batches))
+        return is_known and seen.batches[index - 1].header.term == term
+
+    def start_index_of(self, node: NodeId, group: int) -> int:
+        replica = self._seen.get((node, group), _Seen()).replica
+        return 1 if replica is None else replica.log.start_index
+
+    def lasting_voters(self, group: int) -> set[NodeId]:
+        """The nodes that are voters before and after the latest change of the members."""
+        cores = [
+            seen.replica.core
+            for (_, held_group), seen in self._seen.items()
+            if held_group == group and seen.replica is not None
+        ]
+        if not cores:
+            return set()
+        members = max(cores, key=lambda core: core.commit_index).members
+        return set(members.voters) & set(members.outgoing or members.voters)
+
     # -- after every turn ----------------------------------------------------------------------
 
     def after_turn(self, ran: dict[Process, None]) -> None:
@@ -122,12 +151,12 @@ class Checker(ConvergenceChecks):
                 if tracked is None or tracked.replica is not replica:
                     tracked = known[group] = TrackedReplica(replica)
                 if tracked.state() != tracked.checked_state:
-                    self._check_changed(node.node_id, group, tracked)
+                    self._check(node.node_id, group, tracked)
             if len(known) > len(replicas):
                 for group in known.keys() - replicas.keys():
                     # A replica that is being closed still flushes and sends responses.
                     if known[group].state() != known[group].checked_state:
-                        self._check_changed(node.node_id, group, known[group])
+                        self._check(node.node_id, group, known[group])
 
     def before_crash(self, node: SimNode) -> None:
         """Check what ``node`` has done in this turn. After the crash, its logs cannot be read."""
@@ -140,20 +169,9 @@ class Checker(ConvergenceChecks):
             # Raised after the turn, like all others.
             self._violation = violation
 
-    def _check_changed(self, node: NodeId, group: RaftGroupId, tracked: TrackedReplica) -> None:
-        try:
-            self._check(node, group, tracked)
-        except Corrupt as error:
-            # The checker has read damaged data before the node did. It reports the damage to the
-            # node, because it could not check the following acknowledgements of this replica.
-            machine = self._nodes[node]
-            if not machine.was_corrupted or machine.host is None:
-                raise
-            machine.process.context().run(machine.host.report_damage, group, error)
-
     def _check(self, node: NodeId, group: RaftGroupId, tracked: TrackedReplica) -> None:
         replica = tracked.replica
-        core, log = replica.core, replica.log
+        core, log, holes = replica.core, replica.log, self._nodes[node].holes
         seen = self._seen_of(node, group)
         if seen.replica is not replica and self._metadata.is_purged(group):
             # The node does not know of the purge, or has crashed while it deleted the files.
@@ -161,7 +179,7 @@ class Checker(ConvergenceChecks):
                 with suppress(Closed, LogFenced):
                     self.history(group).committed_after_deletion(
                         batch
-                        for batch in log.batches(log.start_index)
+                        for batch in holes.batches(log, log.start_index)
                         if batch.header.index <= core.commit_index
                     )
             return
@@ -173,7 +191,8 @@ class Checker(ConvergenceChecks):
         seen.led_in = core.term if core.role is Role.LEADER else None
         if replica.failure is not None or log.is_fenced:
             # The log is fenced before the replica, which waits for the result of the flush.
-            is_corruption = self._nodes[node].was_corrupted and isinstance(replica.failure, Corrupt)
+            is_damaged = self._nodes[node].was_corrupted or log.directory in holes.destroyed
+            is_corruption = is_damaged and isinstance(replica.failure, Corrupt)
             if not self._nodes[node].may_fail and not is_corruption:
                 raise Violation(f"{node} group {group} is fenced: {replica.failure!r}")
             if seen.replica is replica and log.durable_index > seen.durable_index:
@@ -188,10 +207,10 @@ class Checker(ConvergenceChecks):
             self._reopened(node, history, replica, seen)
         if not core.recovering:
             if seen.forgotten:
-                check_recovered(node, history, seen.forgotten, log, "is a voter again")
+                check_recovered(node, history, seen.forgotten, log, holes, "is a voter again")
             seen.forgotten = []
         elif not self._nodes[node].was_corrupted and not self._metadata.may_recover(node, group):
-            raise Violation(f"{node} group {group} resyncs, although nothing was damaged")
+            raise Violation(f"{node} group {group} resyncs, although it has lost no log")
         self._follow_log(node, history, seen, log)
         seen.durable_index = log.durable_index
         if core.role is Role.LEADER and not was_leader:
@@ -207,7 +226,7 @@ class Checker(ConvergenceChecks):
         settings = self._nodes[node].world.settings.replication
         check_bounds(f"{node} group {group}", replica, settings, seen.largest_batch_bytes)
         check_deposed(node, replica)
-        check_quiesced(node, replica)
+        check_quiesced(node, replica, holes)
 
     def _check_commits(
         self, node: NodeId, history: GroupHistory, seen: _Seen, replica: Replica, was_leader: bool
@@ -236,8 +255,7 @@ class Checker(ConvergenceChecks):
             )
         check_vote_kept(node, history, replica)
         durable = seen.batches[log.start_index - 1 : seen.durable_index]
-        stored = log.batches(log.start_index) if log.last_index >= log.start_index else ()
-        found = _uncompacted(node, history, seen, stored)
+        found = list(self._uncompacted(node, history, seen, log, log.start_index))
         for before, after in zip(durable, found, strict=False):
             if bytes(before.head) != bytes(after.head):
                 raise Violation(
@@ -256,7 +274,7 @@ class Checker(ConvergenceChecks):
                 f"{node} group {group} is reopened with {len(found)} batches, but "
                 f"{len(durable)} were durable"
             )
-        saved = load_newest(self._nodes[node].disk, f"{DATA_DIRECTORY}/{group}", _NO_LIMIT)
+        saved = load_newest(self._nodes[node].disk, directory_of(group), _NO_LIMIT)
         if saved.damage:
             raise Violation(f"{node} group {group} has a damaged snapshot: {saved.damage[0]}")
         seen.replica = replica
@@ -282,24 +300,36 @@ class Checker(ConvergenceChecks):
             history.complete_from(log.start_index)
             batches[:] = history.committed[:before]
         same = min(len(batches), log.last_index)
-        while same > before and log.term_at(same) != batches[same - 1].header.term:
+        holes = self._nodes[node].holes
+        while same > before and holes.term_at(log, same) != batches[same - 1].header.term:
             same -= 1
         if same < seen.commit_index:
             raise Violation(
                 f"{node} group {history.group} truncated its log to {same}, below its commit index"
             )
         del batches[same:]
-        while len(batches) < log.last_index:
-            stored = log.slice(len(batches) + 1, _SLICE_BYTES)
+        if same == log.last_index:
+            return
+        for batch in self._uncompacted(node, history, seen, log, len(batches) + 1):
+            prev_term = batches[-1].header.term if batches else 0
+            history.appended(node, batch, prev_term)
+            if self.ages is not None:
+                self.ages.appended(history.group, batch)
+            batches.append(batch)
+            seen.largest_batch_bytes = max(seen.largest_batch_bytes, batch.size_bytes)
+
+    def _uncompacted(
+        self, node: NodeId, history: GroupHistory, seen: _Seen, log: Log, index: int
+    ) -> Iterator[Batch]:
+        """The batches of a log from ``index`` on, with the committed ones in place of compacted
+        ones."""
+        for batch in self._nodes[node].holes.batches(log, index):
+            originals = history.originals(node, batch)
+            if originals:
+                seen.complete_from = len(history.committed)
             # A gap may begin before the requested index.
-            known = len(batches) + 1 - stored[0].header.index
-            for batch in _uncompacted(node, history, seen, stored)[known:]:
-                prev_term = batches[-1].header.term if batches else 0
-                history.appended(node, batch, prev_term)
-                if self.ages is not None:
-                    self.ages.appended(history.group, batch)
-                batches.append(batch)
-                seen.largest_batch_bytes = max(seen.largest_batch_bytes, batch.size_bytes)
+            yield from (originals or [batch])[index - batch.header.index :]
+            index = batch.header.next_index
 
     def _follow_commits(
         self, node: NodeId, history: GroupHistory, seen: _Seen, replica: Replica
@@ -406,11 +436,12 @@ class Checker(ConvergenceChecks):
         try:
             if isinstance(message, VoteRequest) and not message.pre:
                 self.history(group).voted(source, message.term, source)
+                self._vote_requests[source, group, message.term] = message
                 self._promise_term(source, group, message.term)
             elif isinstance(message, VoteResponse) and not message.pre and message.granted:
                 self.history(group).voted(source, message.term, target)
                 self._promise_term(source, group, message.term)
-                self._check_voter(NodeId(source), group, message)
+                self._check_voter(NodeId(source), target, group, message)
             elif isinstance(message, AppendResponse) and message.success:
                 self._promise_term(source, group, message.term)
                 self._check_acknowledgement(source, group, message)
@@ -423,12 +454,20 @@ class Checker(ConvergenceChecks):
         if term > seen.promised_term:
             seen.promised_term = term
 
-    def _check_voter(self, node: NodeId, group: RaftGroupId, message: VoteResponse) -> None:
+    def _check_voter(
+        self, node: NodeId, candidate: str, group: RaftGroupId, message: VoteResponse
+    ) -> None:
         host, seen = self._nodes[node].host, self._seen[node, group]
         replica = host.replicas.get(group) if host is not None else None
-        if seen.forgotten and replica is not None and not message.weak:
+        if not seen.forgotten or replica is None or message.weak:
+            return
+        history, holes = self.history(group), self._nodes[node].holes
+        if replica.core.former_end is not None:
+            request = self._vote_requests[candidate, group, message.term]
+            check_full_vote(node, history, seen.forgotten, request)
+        else:
             action = f"votes in term {message.term}"
-            check_recovered(node, self.history(group), seen.forgotten, replica.log, action)
+            check_recovered(node, history, seen.forgotten, replica.log, holes, action)
 
     def _check_acknowledgement(
         self, node: str, group: RaftGroupId, message: AppendResponse
@@ -443,19 +482,6 @@ class Checker(ConvergenceChecks):
                     f"{node} group {group} acknowledges {message.match_index}, "
                     f"but is durable only through {durable_index}"
                 )
-
-
-def _uncompacted(
-    node: NodeId, history: GroupHistory, seen: _Seen, stored: Iterable[Batch]
-) -> list[Batch]:
-    """Return the batches of a log, with the committed ones in place of compacted ones."""
-    batches: list[Batch] = []
-    for batch in stored:
-        originals = history.originals(node, batch)
-        batches += originals or [batch]
-        if originals:
-            seen.complete_from = len(history.committed)
-    return batches
 
 
 def _follow_unreadable_log(history: GroupHistory, seen: _Seen, log: Log) -> None:

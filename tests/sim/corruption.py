@@ -1,27 +1,28 @@
 """Injects the loss of synced data, which replicas have to repair from other replicas.
 
-Either a bit flips in a sealed segment, and the scrubber finds it. Or the directory of a group is
-missing or empty when its node restarts, or is a copy from another node. Or the node's journal is
-missing then.
+*Holes* appear in any segment of any group, on any number of nodes at the same time: a flipped bit,
+a zeroed page or an unreadable one. A replica has to repair them without giving up its log.
 
-This affects one node at a time, until all its replicas are repaired. So a majority of each group
-always has the acknowledged data and can vote.
+A *loss* may cost a whole log: the header of a segment is zeroed, or a sealed segment is deleted. Or
+the directory of a group is missing or empty when its node restarts, or is a copy from another node.
+Or the node's journal is missing then. Losses affect one node at a time, until all its replicas are
+repaired. So a majority of each group can always vote.
+
+No fault takes the last intact copy of a batch that may be committed (:mod:`sim.intact_copies`).
+Faults stay before the durable mark, because later damage looks like a torn write after a power cut.
 """
 
-import asyncio
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Closed, Corrupt, LogFenced
-from quorumlog.log.inspection.damage import Severity
-from quorumlog.log.inspection.scrubber import Scrubber
+from quorumlog.log.format.batch import HEADER_SIZE
 from quorumlog.log.journal.anchor import JournalPaths
+from quorumlog.log.segments.mark import MARKS_START
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.metadata.state import MetadataState
-from quorumlog.ports import Clock, Executor
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (
     MARKER_NAME,
@@ -29,19 +30,22 @@ from quorumlog.replication.catch_up.resync import (
     has_replica,
 )
 from quorumlog.replication.group_list import GroupList, groups_in
-from quorumlog.replication.host import GroupHost
-from sim.disk import SimDisk
-from sim.disk_model import Inode
+from quorumlog.types import RaftGroupId
+from sim.disk import PAGE_BYTES, SimDisk
+from sim.disk_model import SECTOR_BYTES
+from sim.holes import StoredSegment, by_index, stored_segments
+from sim.intact_copies import IntactCopies
+from sim.node import DATA_DIRECTORY, SimNode, directory_of
 from sim.trace import Trace
 
-_SCRUB_PAUSE_S: Final = 0.3
-_FAST: Final = 1 << 40
+if TYPE_CHECKING:
+    from sim.checkers import Checker
 
-_JOURNAL_SHARE: Final = 0.3
+_JOURNAL_SHARE: Final = 0.25
 """The share of faults that remove the journal, on a node that has one."""
 
-_LOSS_SHARE: Final = 0.3
-"""The share of the other faults that remove the directory of a group. The rest flip a bit."""
+_LOSS_SHARE: Final = 0.25
+"""The share of the other faults that remove the directory of a group. The rest damage segments."""
 
 _EMPTIED_SHARE: Final = 0.3
 """The share of removed directories that are replaced by an empty one."""
@@ -50,115 +54,193 @@ _COPIED_SHARE: Final = 0.3
 """The share of removed directories that are replaced by a copy from another node, if one has the
 group."""
 
+_PLACES: Final = (1, 1, 2, 3, 6, 12)
+"""The number of places in the replicas of a group that one fault tries to damage."""
 
-class Machine(Protocol):
-    """The part of a simulated node that is needed here."""
+_BIT: Final = "a flipped bit"
+_HEADER_BIT: Final = "a flipped bit in the header of a batch"
+_ZEROS: Final = "zeros"
+_BAD_PAGE: Final = "an unreadable page"
+_SEGMENT_BIT: Final = "a flipped bit in the header of the segment"
+_SEGMENT_ZEROS: Final = "zeros for the header of the segment"
+_DELETION: Final = "a deletion"
 
-    disk: SimDisk
-    was_corrupted: bool
-    had_bit_flip: bool
-    host: GroupHost | None
-    removed: bool
-
-    @property
-    def node_id(self) -> str: ...
-
-    @property
-    def up(self) -> bool: ...
-
-    @property
-    def ready(self) -> bool: ...
-
-    @property
-    def metadata(self) -> MetadataState: ...
-
-    def crash(self, *, power: bool) -> None: ...
+_WEIGHTS: Final = {
+    _BIT: 5,
+    _HEADER_BIT: 3,
+    _ZEROS: 5,
+    _BAD_PAGE: 3,
+    _SEGMENT_BIT: 1,
+    _SEGMENT_ZEROS: 1,
+    _DELETION: 1,
+}
 
 
 @dataclass(frozen=True, slots=True)
-class _Flip:
-    path: str
-    inode: Inode
-    position: int
-    flipped: bytes
+class _Harm:
+    """Damage to the bytes ``place`` of a segment."""
+
+    kind: str
+    segment: StoredSegment
+    place: range
 
 
 class Corruption:
+    """
+    Attributes:
+        places: the number of places in segments that it has damaged.
+    """
+
     def __init__(
         self,
-        nodes: Sequence[Machine],
-        directory: str,
+        nodes: Sequence[SimNode],
+        checker: "Checker",
         rng: random.Random,
         loss_rng: random.Random,
         trace: Trace,
     ) -> None:
         """``loss_rng`` decides which faults remove a directory."""
         self._nodes = nodes
-        self._directory = directory
+        self._copies = IntactCopies(nodes, checker)
         self._rng = rng
         self._loss_rng = loss_rng
         self._trace = trace
-        self._victim: Machine | None = None
-        self._flips: list[_Flip] = []
-        self._count = 0
+        self._loser: SimNode | None = None
+        """The node with the last loss."""
+        self._losses = 0
+        self.places = 0
 
     def inject(self) -> None:
-        """Corrupt the data of a random node, unless another one is still being repaired."""
-        if not self.is_repaired() or self._count == MAX_QUARANTINED:
-            return
-        victim = self._rng.choice([node for node in self._nodes if not node.removed])
-        has_journal = victim.disk.exists(JournalPaths(self._directory).journal)
-        if has_journal and self._loss_rng.random() < _JOURNAL_SHARE:
+        """Remove files of a random node, or damage the segments of one of its groups."""
+        if self._loser is not None and _is_repaired(self._loser):
+            self._loser = None
+        members = [node for node in self._nodes if not node.removed]
+        victim = self._rng.choice(members)
+        groups = groups_in(victim.disk, DATA_DIRECTORY)
+        has_journal = victim.disk.exists(JournalPaths(DATA_DIRECTORY).journal)
+        if has_journal and self._loss_rng.random() < _JOURNAL_SHARE and self._may_lose(victim):
             self._lose_journal(victim)
-            return
-        if self._loss_rng.random() < _LOSS_SHARE:
-            self._lose_group(victim)
-            return
-        segments = self._sealed_segments(victim.disk)
-        if not segments:
-            return
-        self._count += 1
-        self._victim = victim
-        victim.was_corrupted = victim.had_bit_flip = True
-        path, end = self._rng.choice(segments)
-        position = self._rng.randrange(DATA_START, end)
-        self._trace.add(f"bit flip on {victim.node_id}: {path} at byte {position}")
-        victim.disk.flip_bit(path, position, self._rng.randrange(8))
-        inode = victim.disk.inode(path)
-        self._flips = [_Flip(path, inode, position, bytes(inode.data[position : position + 1]))]
+        elif groups and self._loss_rng.random() < _LOSS_SHARE and self._may_lose(victim):
+            self._lose_group(victim, self._loss_rng.choice(groups))
+        elif groups:
+            group = self._rng.choice(groups)
+            for _ in range(self._rng.choice(_PLACES)):
+                self._damage(self._rng.choice(members), group)
 
-    def _lose_journal(self, victim: Machine) -> None:
+    def is_repaired(self) -> bool:
+        """Whether no hole is left, and the nodes have complete replicas of all their groups."""
+        damaged = (node for node in self._nodes if node is self._loser or node.holes.destroyed)
+        return all(map(_is_repaired, damaged))
+
+    # -- holes ---------------------------------------------------------------------------------
+
+    def _damage(self, node: SimNode, group: RaftGroupId) -> None:
+        directory = directory_of(group)
+        harm = self._draw(stored_segments(node.disk, directory, durable=True))
+        if harm is None or not _is_at_rest(node.disk, harm):
+            return
+        segment = harm.segment
+        touched = segment.within(harm.place)
+        is_committed = all(self._copies.is_committed(group, each.header) for each in touched)
+        if harm.kind == _BAD_PAGE and not is_committed:
+            return  # after a truncation, an append to this page would be an error of the disk
+        # Without the terms of an uncommitted tail, Raft cannot find where two logs part.
+        is_loss = harm.kind in (_SEGMENT_ZEROS, _DELETION) or (
+            harm.kind == _ZEROS and not is_committed
+        )
+        if is_loss and not self._may_lose(node):
+            return
+        if not self._copies.survive(node if is_loss else self._loser, node, group, touched):
+            return
+        if is_loss:
+            self._begin_loss(node)
+        # Without the header of the segment, not even the checkers can decrypt its batches.
+        hidden = segment.batches.values() if harm.place.start < DATA_START else touched
+        node.holes.remember(directory, segment.decrypted(hidden, node.world.settings.log.keys))
+        self.places += 1
+        self._trace.add(
+            f"{node.node_id} gets {harm.kind}: {segment.path}, bytes {harm.place}, "
+            f"batches {sorted(by_index(touched))}"
+        )
+        self._apply(node.disk, harm)
+
+    def _draw(self, segments: list[StoredSegment]) -> _Harm | None:
+        rng = self._rng
+        filled = [each for each in segments if each.header and each.end > DATA_START]
+        if not filled:
+            return None
+        segment = rng.choice((filled[-1], rng.choice(filled), rng.choice(filled)))
+        (kind,) = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+        # The newest batches are the likeliest to be uncommitted, or to be read soon.
+        at = rng.randrange(
+            rng.choice((DATA_START, max(DATA_START, segment.end - 400))), segment.end
+        )
+        is_sealed = any(each.end > DATA_START for each in segments[segments.index(segment) + 1 :])
+        if kind == _HEADER_BIT:
+            begin = max((each for each in segment.batches if each <= at), default=at)
+            at = min(begin + rng.randrange(HEADER_SIZE), segment.end - 1)
+        elif kind == _SEGMENT_BIT:
+            at = rng.randrange(len(segment.header.encode().rstrip(b"\0")))
+        if kind in (_BIT, _HEADER_BIT, _SEGMENT_BIT):
+            return _Harm(kind, segment, range(at, at + 1))
+        if kind == _SEGMENT_ZEROS:
+            return _Harm(kind, segment, range(MARKS_START))
+        if kind == _DELETION:
+            return _Harm(kind, segment, range(segment.end)) if is_sealed else None
+        size_bytes = PAGE_BYTES if kind == _BAD_PAGE else rng.choice((SECTOR_BYTES, PAGE_BYTES))
+        begin = at - at % size_bytes
+        if kind == _BAD_PAGE and not is_sealed and begin + size_bytes > segment.end:
+            return None  # the next append would be an error of the disk
+        return _Harm(kind, segment, range(begin, min(begin + size_bytes, segment.end)))
+
+    def _apply(self, disk: SimDisk, harm: _Harm) -> None:
+        path, place = harm.segment.path, harm.place
+        if harm.kind in (_ZEROS, _SEGMENT_ZEROS):
+            disk.zero(path, place.start, len(place))
+        elif harm.kind == _BAD_PAGE:
+            disk.spoil_page(path, place.start)
+        elif harm.kind == _DELETION:
+            disk.remove(path)
+            disk.sync_directory(parent_of(path))
+        else:
+            disk.flip_bit(path, place.start, self._rng.randrange(8))
+
+    # -- losses --------------------------------------------------------------------------------
+
+    def _may_lose(self, node: SimNode) -> bool:
+        # An error that waits for the node's next change of its disk must not hit the fault.
+        is_free = self._loser is None and self._losses < MAX_QUARANTINED and not node.may_fail
+        return is_free and self._copies.survive_without(node)
+
+    def _begin_loss(self, node: SimNode) -> None:
+        self._losses += 1
+        self._loser = node
+        node.was_corrupted = True
+
+    def _lose_journal(self, victim: SimNode) -> None:
         """Kill the node, and remove its journal before it restarts."""
-        self._count += 1
-        self._victim = victim
-        victim.was_corrupted = True
-        self._flips = []
+        self._begin_loss(victim)
         if victim.up:
             victim.crash(power=False)
-        journal = JournalPaths(self._directory).journal
+        journal = JournalPaths(DATA_DIRECTORY).journal
         # The process may have removed it in its last moment.
         if victim.disk.exists(journal):
             self._trace.add(f"{victim.node_id} loses its journal")
             victim.disk.remove_directory(journal)
             victim.disk.sync_directory(parent_of(journal))
 
-    def _lose_group(self, victim: Machine) -> None:
+    def _lose_group(self, victim: SimNode, group: RaftGroupId) -> None:
         """Kill the node, and remove the directory of one of its groups before it restarts."""
-        disk = victim.disk
-        groups = groups_in(disk, self._directory)
-        if not groups:
-            return
-        self._count += 1
-        self._victim = victim
-        victim.was_corrupted = True
-        self._flips = []
-        group = self._loss_rng.choice(groups)
+        disk, path = victim.disk, directory_of(group)
+        self._begin_loss(victim)
         if victim.up:
             victim.crash(power=False)
+        # The process may have moved it in its last moment.
+        if not disk.exists(path):
+            return
         self._trace.add(f"{victim.node_id} loses the directory of group {group}")
-        disk.remove_directory(f"{self._directory}/{group}")
+        disk.remove_directory(path)
         share = self._loss_rng.random()
-        path = f"{self._directory}/{group}"
         if share < _EMPTIED_SHARE:
             disk.make_directory(path)
         elif share >= 1 - _COPIED_SHARE:
@@ -167,58 +249,56 @@ class Corruption:
             if source is not None:
                 self._trace.add(f"and gets a copy of the directory of {source.node_id}")
                 copy_directory(source.disk, path, disk, path)
-        disk.sync_directory(self._directory)
+        disk.sync_directory(DATA_DIRECTORY)
 
-    def is_repaired(self) -> bool:
-        """Whether no flipped bit is left, and the node has complete replicas of all its groups."""
-        victim = self._victim
-        if victim is None or victim.removed:
-            return True
-        host = victim.host
-        if not victim.ready or host is None:
-            return False
-        disk = victim.disk
-        remaining = [flip for flip in self._flips if self._exists(disk, flip)]
-        listed = GroupList(disk, self._directory).groups()
-        lost = [each for each in listed if not has_replica(disk, f"{self._directory}/{each}")]
-        recovering = [
-            name
-            for name in disk.list_directory(self._directory)
-            if disk.exists(f"{self._directory}/{name}/{MARKER_NAME}")
-            and name.isdecimal()
-            and not is_removed(disk, f"{self._directory}/{name}")
-        ]
-        failed = [each for each in host.replicas.values() if each.failure is not None]
-        held = victim.metadata.groups_of(victim.node_id)
-        # At the start of a resync, a replica is closed before anything is written to its disk.
-        closed = [each for _, each in held if each.group not in host.replicas]
-        return not (remaining or lost or recovering or failed or closed)
 
-    def _exists(self, disk: SimDisk, flip: _Flip) -> bool:
-        """The file can outlast the bit: recovery cuts off the unused end of the last segment."""
-        return (
-            disk.exists(flip.path)
-            and disk.inode(flip.path) is flip.inode
-            and flip.inode.data.startswith(flip.flipped, flip.position)
+def _is_at_rest(disk: SimDisk, harm: _Harm) -> bool:
+    """Whether all that was written before the end of the place is synced."""
+    inode = disk.inode(harm.segment.path)
+    pending = (
+        each for each in inode.overwrites if each.position >= DATA_START or not each.position
+    )
+    return not (inode.lost or any(each.position < harm.place.stop for each in pending))
+
+
+def _is_repaired(node: SimNode) -> bool:
+    if node.removed:
+        return True
+    host, disk = node.host, node.disk
+    if not node.ready or host is None:
+        return False
+    listed = GroupList(disk, DATA_DIRECTORY).groups()
+    lost = [each for each in listed if not has_replica(disk, directory_of(each))]
+    recovering = [
+        name
+        for name in disk.list_directory(DATA_DIRECTORY)
+        if disk.exists(f"{DATA_DIRECTORY}/{name}/{MARKER_NAME}")
+        and name.isdecimal()
+        and not is_removed(disk, f"{DATA_DIRECTORY}/{name}")
+    ]
+    held = node.metadata.groups_of(node.node_id)
+    # At the start of a resync, a replica is closed before anything is written to its disk.
+    closed = [each for _, each in held if each.group not in host.replicas]
+    if lost or recovering or closed or host.inactive() or host.repairs.damage():
+        return False
+    logs = [each.log for each in host.replicas.values()]
+    return all(
+        _is_whole(stored_segments(disk, log.directory), log.start_index)
+        for log in logs
+        if log.directory in node.holes.destroyed
+    )
+
+
+def _is_whole(segments: list[StoredSegment], start_index: int) -> bool:
+    return (
+        bool(segments)
+        and segments[0].first_index <= start_index
+        and all(each.is_whole for each in segments)
+        and all(
+            each.mark and each.mark.index + 1 == behind.first_index
+            for each, behind in pairwise(segments)
         )
-
-    def _sealed_segments(self, disk: SimDisk) -> list[tuple[str, int]]:
-        """The paths and sizes of all sealed segments that are completely synced."""
-        if not disk.exists(self._directory):
-            return []
-        segments = []
-        for group in disk.list_directory(self._directory):
-            if not group.isdecimal():
-                continue
-            directory = f"{self._directory}/{group}"
-            logs = [name for name in disk.list_directory(directory) if name.endswith(".log")]
-            # The scrubber does not check the last one.
-            for name in logs[:-1]:
-                path = f"{directory}/{name}"
-                inode = disk.inode(path)
-                if not (inode.overwrites or inode.lost) and len(inode.data) > DATA_START:
-                    segments.append((path, len(inode.data)))
-        return segments
+    )
 
 
 def copy_directory(source: SimDisk, path: str, target: SimDisk, to: str) -> None:
@@ -235,40 +315,3 @@ def copy_directory(source: SimDisk, path: str, target: SimDisk, to: str) -> None
         file.sync()
         file.close()
     target.sync_directory(to)
-
-
-class _NeverStop:
-    def is_set(self) -> bool:
-        return False
-
-    def wait(self, timeout: float | None = None) -> bool:
-        return False
-
-
-async def scrub_forever(host: GroupHost, disk: SimDisk, clock: Clock, executor: Executor) -> None:
-    """Scrub all replicas in virtual time, as ``quorumlog.node.scrubbing`` does in a thread."""
-    while True:
-        await asyncio.sleep(_SCRUB_PAUSE_S)
-        for group in sorted(host.replicas):
-            replica = host.replicas.get(group)
-            if replica is None or replica.failure is not None:
-                continue
-            scrubber = Scrubber(
-                replica.log,
-                disk,
-                clock,
-                _NeverStop(),
-                bytes_s=_FAST,
-                on_finding=lambda finding: None,
-            )
-            try:
-                while (checked := await executor.run(scrubber.check_next)) is not None:
-                    lost = [each for each in checked.findings if each.severity is Severity.DAMAGE]
-                    if lost and host.replicas.get(group) is replica:
-                        worst = lost[0]
-                        host.report_damage(
-                            group, Corrupt(worst.file, worst.position, worst.expected, worst.found)
-                        )
-                        break
-            except (Closed, LogFenced):
-                continue

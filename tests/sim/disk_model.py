@@ -114,6 +114,14 @@ class Inode:
         self.overwrites.clear()
         self.lost.clear()
 
+    def durable_content(self) -> bytearray:
+        """The data after a power cut that loses all that is not synced."""
+        image = self._durable_image()
+        for sector, content in self.lost.items():
+            begin = sector * SECTOR_BYTES
+            image[begin : begin + SECTOR_BYTES] = content[: max(0, len(image) - begin)]
+        return image
+
     def _durable_image(self) -> bytearray:
         image = bytearray(self.data)
         for change in reversed(self.overwrites):

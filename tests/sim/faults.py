@@ -1,7 +1,7 @@
 """Injects the faults of a seed, and ends all of them.
 
 The faults never destroy all copies of acknowledged data. Disks lose only data that was not synced,
-and synced data is lost on one node at a time (:mod:`sim.corruption`). Any number of nodes may be
+and corruption leaves a copy of each batch (:mod:`sim.corruption`). Any number of nodes may be
 down, paused or partitioned at the same time. With ``fsync=interval``, acknowledged data need not be
 synced, so no node loses power. Data that a failed sync has dropped can be read until then.
 """
@@ -14,10 +14,11 @@ from dataclasses import replace
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.types import NodeId, RaftGroupId
+from sim.checkers import Checker
 from sim.corruption import Corruption
 from sim.machine_faults import wrong_skew_ms
 from sim.network import FIRST_RESERVED_GROUP, LinkQuality
-from sim.node import DATA_DIRECTORY, SimNode
+from sim.node import SimNode
 from sim.swarm import REPLACED_AFTER_S, Swarm, rng_for
 from sim.trace import Trace
 
@@ -35,6 +36,7 @@ class Nemesis:
         self,
         swarm: Swarm,
         nodes: list[SimNode],
+        checker: Checker,
         clients: Sequence[str],
         rng: random.Random,
         trace: Trace,
@@ -68,7 +70,7 @@ class Nemesis:
         }
         self._corruption = Corruption(
             self._nodes,
-            DATA_DIRECTORY,
+            checker,
             rng_for(swarm.seed, "rot"),
             rng_for(swarm.seed, "loss"),
             trace,
@@ -281,6 +283,10 @@ class Nemesis:
     def is_all_repaired(self) -> bool:
         """Whether the nodes have repaired all data that :mod:`sim.corruption` has damaged."""
         return self._corruption.is_repaired()
+
+    @property
+    def damaged_places(self) -> int:
+        return self._corruption.places
 
     async def _corrupt(self) -> None:
         self._corruption.inject()

@@ -36,9 +36,9 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.types import Index, NodeId, RaftGroupId
 from sim.clock import SimClock
-from sim.corruption import scrub_forever
 from sim.disk import SimDisk, SimulatedCrash
 from sim.executor import ExecutorSpeed, SimExecutor
+from sim.holes import Holes
 from sim.key_stores import SimKeyStores
 from sim.loop import SimLoop, SimulationError
 from sim.membership import CLUSTER_ID, Roster
@@ -46,6 +46,7 @@ from sim.network import SimNetwork
 from sim.page_cache import PageCache
 from sim.process import Process, State
 from sim.rpc import REFUSED, RpcFabric, RpcServer
+from sim.scrubbing import scrub_forever
 from sim.slow_loading import SlowLoading
 from sim.trace import Trace
 
@@ -74,6 +75,7 @@ class NodeSettings:
     """The size of the disk, or None for no limit."""
     cache_misses: float = 0.0
     loading_s: float = 0.0
+    scrub_pause_s: float = 0.3
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +142,10 @@ class SimPeerCalls(PeerCalls):
         return next((tags["rpc"] for tags in known if tags["id"] == node), None)
 
 
+def directory_of(group: int) -> str:
+    return f"{DATA_DIRECTORY}/{group}"
+
+
 def _watch_removals(host: GroupHost, on_left: Callable[[RaftGroupId], None]) -> None:
     """Call ``on_left`` whenever ``host`` has deleted a replica."""
     remove = host.remove_replica
@@ -193,9 +199,9 @@ class SimNode:
         self.incarnation = 0
         self.may_fail = False
         """A disk error was injected, so this process may fence replicas or end."""
-        self.had_bit_flip = False
+        self.holes = Holes(self.disk)
         self.was_corrupted = False
-        """Synced data was damaged, so replicas may resync."""
+        """A fault may have cost a whole log, so replicas may resync."""
         self.flush_s: Callable[[], float] | None = None
         """Returns the duration of each flush. None: that of all disk operations of the seed."""
         self._flushes = 0
@@ -369,7 +375,8 @@ class SimNode:
         transport.on_refused = partial(self._was_removed, process)
         await controller.start(world.cluster_id, world.voters, NEWEST)
         if world.settings.scrubs:
-            scrubbing = scrub_forever(host, self.disk, self.clock, executor)
+            pause_s = world.settings.scrub_pause_s
+            scrubbing = scrub_forever(host, self.disk, self.clock, executor, pause_s)
             world.loop.spawn(process, scrubbing, "scrub")
         self._serve(process, broker, controller, calls)
 

@@ -19,6 +19,7 @@ from quorumlog.broker.limits import Limits
 from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.control.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
@@ -29,6 +30,7 @@ from sim.checkers import Checker
 from sim.churn import Churn
 from sim.compaction import COMPACTED_TOPIC, CompactedTopic, with_compaction
 from sim.coordination.workload import Coordination, with_coordination
+from sim.corruption_seeds import CORRUPTION_SEEDS, with_corruption
 from sim.disk import SimulatedCrash
 from sim.faults import QUIET_LINK, Nemesis
 from sim.groups.workload import GROUP_SEEDS, Groups, with_groups
@@ -81,6 +83,7 @@ class Result:
     turns: int
     messages: int
     faults: int
+    damaged_places: int
     records: int
     elections: int
     journal_writes: int
@@ -90,6 +93,7 @@ class Result:
         return {
             "messages": self.messages,
             "faults": self.faults,
+            "damaged places": self.damaged_places,
             "elections": self.elections,
             "journal writes": self.journal_writes,
             "records read": self.records,
@@ -137,6 +141,8 @@ def swarm_of(seed: int) -> Swarm:
 
 def _workloads_of(seed: int) -> Swarm:
     swarm = with_real_transport(Swarm.drawn(seed))
+    if seed in CORRUPTION_SEEDS:
+        return with_corruption(swarm)
     if has_transactions(seed):
         return with_transactions(swarm)
     if has_workers(seed):
@@ -197,6 +203,7 @@ class Simulation:
         self.machines.on_join = self._joined
         self.nodes = self.machines.nodes
         self.checker = Checker(self.nodes)
+        self.checker.may_move = swarm.moves or swarm.balances or swarm.has_workers
         if swarm.wrong_clocks:
             self.checker.ages = AgeWatch(self.loop.time, swarm.retention_ms)
         for node in self.nodes.values():
@@ -321,6 +328,7 @@ class Simulation:
         self.nemesis = Nemesis(
             swarm,
             list(self.nodes.values()),
+            self.checker,
             [
                 *self.workload.names,
                 *self.survey.names,
@@ -369,6 +377,7 @@ class Simulation:
             turns=self.loop.turns,
             messages=self._network.sent,
             faults=self.nemesis.injected,
+            damaged_places=self.nemesis.damaged_places,
             records=self.workload.consumed,
             elections=sum(len(each.leaders) for each in self.checker.histories.values()),
             journal_writes=sum(node.journal_writes for node in self.nodes.values()),
@@ -586,6 +595,11 @@ class Simulation:
                     f"commit {core.commit_index} applied {replica.applied_index} "
                     f"last {log.last_index} durable {log.durable_index}"
                 )
+            for damage in node.host.repairs.damage().values() if node.host else ():
+                lines += [
+                    f"  {each.path} lacks {each.indexes}: {each.outlook.value} {each.obstacle}"
+                    for each in damage
+                ]
         return "\n".join(lines)
 
 
@@ -597,6 +611,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
         coalesce_bytes=swarm.coalesce_bytes,
         max_inflight_bytes=max(swarm.max_inflight_bytes, swarm.max_append_bytes),
     )
+    keys = KeyRing.generate("k1", rng_for(swarm.seed, "keys").randbytes) if swarm.encrypts else None
     settings = NodeSettings(
         replication=ReplicationConfig(
             raft=raft,
@@ -616,11 +631,13 @@ def _settings(swarm: Swarm) -> NodeSettings:
             index_interval_bytes=256,
             tail_cache_bytes=swarm.tail_cache_bytes,
             fsync_interval_s=swarm.fsync_interval_s,
+            keys=keys,
         ),
         limits=Limits(),
         cache_misses=swarm.cache_misses,
         loading_s=swarm.loading_s,
         scrubs="corruption" in swarm.faults,
+        scrub_pause_s=swarm.scrub_pause_s,
         retention=RetentionConfig(
             interval_s=0.25,
             max_lag_s=swarm.max_lag_s,

@@ -172,6 +172,10 @@ class Swarm:
     """The share of reads that the page cache cannot serve (:mod:`sim.page_cache`)."""
     loading_s: float = 0.0
     """How long a table or a key index takes to load (:mod:`sim.slow_loading`)."""
+    encrypts: bool = False
+    """The logs are encrypted."""
+    scrub_pause_s: float = 0.3
+    """The pause between two passes of the scrubber, in seeds with corruption."""
     real_transport: bool = False
     """Messages between nodes pass through the real streams (:mod:`sim.streams.cluster`)."""
     era: str = ""

@@ -13,7 +13,6 @@ from quorumlog.errors import (
     OffsetOutOfRange,
     OutcomeUnknown,
     ProducerForgotten,
-    ProtocolError,
     QuorumlogError,
 )
 from quorumlog.types import given_time_ms
@@ -205,12 +204,6 @@ class Workload:
                     if error.start > max(each.first_offset for each in histories):
                         raise Violation(f"records count as deleted: {error}") from error
                     await self._skip_deleted(name, client)
-                except ProtocolError as error:
-                    # Only readers verify bodies, so a leader serves a flipped bit until it scrubs.
-                    if "body checksum" not in str(error) or not self._checker.had_bit_flip:
-                        raise
-                    self._trace.add(f"{name}: {error}")
-                    await asyncio.sleep(0.1)
                 finally:
                     await consumer.close()
 

@@ -66,6 +66,10 @@ def with_coordination(drawn: Swarm) -> Swarm:
     is_drawn = drawn.seed >= FIRST_SEED and rng.random() < _SHARE
     if drawn.seed not in COORDINATION_SEEDS and not is_drawn:
         return drawn
+    return with_some_clients(drawn, rng)
+
+
+def with_some_clients(drawn: Swarm, rng: random.Random) -> Swarm:
     groups = rng.sample(_GROUPS, rng.choice((1, 2, 2, 3)))
     return with_clients(drawn, *(kind for group in groups for kind in group))
 

@@ -1,6 +1,7 @@
 """Members of consumer groups and workers of queues, whose processes are paused and killed."""
 
 import asyncio
+import random
 import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -61,6 +62,10 @@ def with_groups(drawn: Swarm) -> Swarm:
     is_drawn = drawn.seed >= FIRST_SEED and rng.random() < _SHARE
     if drawn.seed not in GROUP_SEEDS and not is_drawn:
         return drawn
+    return with_some_groups(drawn, rng)
+
+
+def with_some_groups(drawn: Swarm, rng: random.Random) -> Swarm:
     groups = rng.sample((*CONSUMER_GROUPS, *QUEUES), rng.choice((1, 1, 1, 2)))
     return with_members(drawn, *(group for group in groups for _ in range(rng.choice((2, 3)))))
 

@@ -75,7 +75,7 @@ class Backups:
             try:
                 return await self._try(node, between_logs_s)
             except (SimulatedCrash, UnusableDirectory, Corrupt) as error:
-                if isinstance(error, Corrupt) and not node.was_corrupted:
+                if isinstance(error, Corrupt) and not (node.was_corrupted or node.holes.destroyed):
                     raise
                 self._trace.add(f"the backup of {node.node_id} fails: {error}")
                 self.counts["failed backups"] += 1
