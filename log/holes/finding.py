@@ -183,8 +183,12 @@ def _header_within(
     header = _header_at(reader, byte_position) or _corrected_header(reader, byte_position)
     if header is None or (header.index, header.base_offset) != (before.index, before.offset):
         return None
-    fits = byte_position + header.size_bytes <= end and header.next_index <= after.index
-    return header if fits and before.term <= header.term <= after.term else None
+    if byte_position + header.size_bytes > end or not before.term <= header.term <= after.term:
+        return None
+    if header.next_index == after.index:
+        return header if header.next_offset == after.offset else None
+    fits = header.next_index < after.index and header.next_offset <= after.offset
+    return header if fits else None
 
 
 def _header_at(reader: SafeReader, byte_position: int) -> BatchHeader | None:

@@ -208,7 +208,13 @@ def _check_start_command(data: bytes) -> None:
 
 def _markers() -> list[bytes]:
     images = []
-    for marker in (ResyncMarker(1, 2, "corruption in segment 3: ü"), ResyncMarker(0, 0, "", 9)):
+    end = Term(3), Index(4)
+    for marker in (
+        ResyncMarker(1, 2, "corruption in segment 3: ü"),
+        ResyncMarker(0, 0, "", 9),
+        ResyncMarker(1, 2, "a missing segment", 0, end),
+        ResyncMarker(1, 2, "ü" * 600, 0, end),
+    ):
         disk = SimDisk(Random(0))
         disk.make_directory("group")
         write_marker(disk, "group", marker)
@@ -227,9 +233,7 @@ def _check_marker(data: bytes) -> None:
     again = read_marker(disk, "group")
     # The reason may differ: if it is not valid UTF-8, it gets longer, and is truncated.
     expect(
-        again is not None
-        and (again.began_ms, again.number, again.settled_index)
-        == (marker.began_ms, marker.number, marker.settled_index),
+        again is not None and replace(again, reason=marker.reason) == marker,
         "an encoded marker decodes to the same marker",
     )
 

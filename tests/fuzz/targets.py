@@ -19,6 +19,7 @@ from fuzz.log_targets import LOG_TARGETS
 from fuzz.message_targets import MESSAGE_TARGETS
 from fuzz.node_targets import NODE_TARGETS
 from fuzz.queue_targets import QUEUE_TARGETS
+from fuzz.repair_targets import REPAIR_TARGETS
 from fuzz.scram_targets import SCRAM_TARGETS
 from fuzz.serf_targets import SERF_TARGETS
 from fuzz.storage_targets import STORAGE_TARGETS
@@ -35,6 +36,7 @@ TARGETS: Final = (
     *ARROW_TARGETS,
     *MESSAGE_TARGETS,
     *GROUP_TARGETS,
+    *REPAIR_TARGETS,
     *GOSSIP_TARGETS,
     *SERF_TARGETS,
     *CORE_TARGETS,
