@@ -101,6 +101,7 @@ class Corruption:
     ) -> None:
         """``loss_rng`` decides which faults remove a directory."""
         self._nodes = nodes
+        self._checker = checker
         self._copies = IntactCopies(nodes, checker)
         self._rng = rng
         self._loss_rng = loss_rng
@@ -157,6 +158,7 @@ class Corruption:
         # Without the header of the segment, not even the checkers can decrypt its batches.
         hidden = segment.batches.values() if harm.place.start < DATA_START else touched
         node.holes.remember(directory, segment.decrypted(hidden, node.world.settings.log.keys))
+        self._checker.history(group).destroyed.update(by_index(touched))
         self.places += 1
         self._trace.add(
             f"{node.node_id} gets {harm.kind}: {segment.path}, bytes {harm.place}, "

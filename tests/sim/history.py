@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from operator import attrgetter
 
-from quorumlog.log.format.batch import SPARSE, TRANSACTIONAL, Batch, Kind, gap_batch
+from quorumlog.log.format.batch import SPARSE, TRANSACTIONAL, Batch, BatchHeader, Kind, gap_batch
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd, is_transaction_end
 from quorumlog.log.key_index.truncation import truncation_of
@@ -55,6 +55,8 @@ class GroupHistory:
     """After the last committed batch."""
     purge_to: int = 0
     """The replicas remove the aborted batches before it."""
+    destroyed: set[int] = field(default_factory=set)
+    """The indexes that a fault has destroyed on any node."""
     outcomes: Outcomes = field(default_factory=Outcomes)
     on_append: Callable[[Batch], None] = lambda batch: None
     """Called whenever a node has appended a batch."""
@@ -160,10 +162,16 @@ class GroupHistory:
             or any(each.header.kind in (Kind.NOOP, Kind.CONFIG) for each in found)
             or found[0].header.base_offset != header.base_offset
             or found[-1].header.next_offset != header.next_offset
-            or found[-1].header.timestamp_ms != header.timestamp_ms
+            or not self._has_time_of(header, found[-1].header)
         ):
             raise Violation(f"group {self.group}: {node} has {header} instead of {found}")
         return found
+
+    def _has_time_of(self, header: BatchHeader, last: BatchHeader) -> bool:
+        """A repair that cuts a peer's gap to its hole knows only the time of a later batch."""
+        is_cut = header.kind is Kind.GAP and last.index in self.destroyed
+        later = self.committed[last.index - 1 : None if is_cut else last.index]
+        return any(each.header.timestamp_ms == header.timestamp_ms for each in later)
 
     def commit(self, node: str, term: int, batch: Batch) -> None:
         """Record that ``node`` has committed ``batch`` in ``term``.

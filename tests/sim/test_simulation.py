@@ -1,6 +1,5 @@
 """Simulations of a whole cluster. A failing seed prints the command that repeats it."""
 
-import random
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
@@ -11,12 +10,13 @@ import pytest
 from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
-from quorumlog.log.segments.paths import segment_name
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.group_list import GroupList, list_path_of
-from quorumlog.types import RecordData
-from sim.corruption import Corruption
+from quorumlog.types import METADATA_GROUP, RecordData
 from sim.determinism import outputs_of
+from sim.history import Violation
+from sim.holes import stored_segments
 from sim.node import DATA_DIRECTORY
 from sim.simulation import Simulation, run, swarm_of
 from sim.swarm import Swarm
@@ -146,31 +146,23 @@ def test_an_unassigned_replica_may_be_deleted_again_unless_its_node_votes() -> N
     MovingCluster(4).run(scenario)
 
 
-def test_a_flipped_bit_is_gone_when_recovery_cuts_off_the_unused_end_of_a_segment() -> None:
-    """After an interrupted roll, the last segment is followed by an empty file."""
-
-    class LastByte(random.Random):
-        def randrange(self, *bounds):
-            return bounds[-1] - 1
-
-        def random(self):
-            return 0.99
-
+def test_the_checkers_read_past_a_hole_only_if_a_fault_has_made_it() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
         node = cluster.nodes["n3"]
         await cluster.until_whole()
-        next_index = cluster.replica(node, cluster.group).log.last_index + 1
-        cluster.crash(node)
-        await cluster.until(lambda: not node.up)
-        path = f"{DATA_DIRECTORY}/{cluster.group}/{segment_name(next_index)}"
-        node.disk.open(path, create=True).close()
-        corruption = Corruption([node], DATA_DIRECTORY, LastByte(), LastByte(), cluster.trace)
-        corruption.inject()
-        assert node.was_corrupted
-        cluster.restart(node)
-        await cluster.until_whole()
-        assert corruption.is_repaired()
+        log = cluster.replica(node, METADATA_GROUP).log
+        await cluster.until(lambda: log.written_index == log.last_index)
+        log.maintenance.drop_cache()
+        before = list(log.batches(1))
+        segment = stored_segments(node.disk, log.directory)[0]
+        node.disk.zero(segment.path, DATA_START, before[0].size_bytes + before[1].size_bytes)
+        node.holes.remember(log.directory, before[:1])
+        with pytest.raises(Violation, match="no fault has touched batch 2"):
+            list(node.holes.batches(log, 1))
+        node.holes.remember(log.directory, before[1:2])
+        assert list(node.holes.batches(log, 1)) == before
+        assert not node.host.repairs.is_examining(METADATA_GROUP)
 
     MovingCluster(3).run(scenario)
 
