@@ -106,7 +106,7 @@ def test_without_the_metadata_log_only_groups_created_after_catching_up_are_open
         await cluster.start(*ALL)
         node = await without_list(cluster)
         log = max(n for n in node.disk.list_directory(f"{DATA_DIRECTORY}/0") if ".log" in n)
-        node.disk.flip_bit(f"{DATA_DIRECTORY}/0/{log}", 0, 1)
+        node.disk.remove(f"{DATA_DIRECTORY}/0/{log}")
         node.was_corrupted = True
         early = await given_out(cluster, "u")
         cluster.restart(node)
