@@ -123,8 +123,8 @@ class Corruption:
             self._lose_journal(victim)
         elif groups and self._loss_rng.random() < _LOSS_SHARE and self._may_lose(victim):
             self._lose_group(victim, self._loss_rng.choice(groups))
-        elif groups:
-            group = self._rng.choice(groups)
+        elif filled := [each for each in groups if _filled(_segments_of(victim, each))]:
+            group = self._rng.choice(filled)
             for _ in range(self._rng.choice(_PLACES)):
                 self._damage(self._rng.choice(members), group)
 
@@ -137,7 +137,7 @@ class Corruption:
 
     def _damage(self, node: SimNode, group: RaftGroupId) -> None:
         directory = directory_of(group)
-        harm = self._draw(stored_segments(node.disk, directory, durable=True))
+        harm = self._draw(_segments_of(node, group))
         if harm is None or not _is_at_rest(node.disk, harm):
             return
         segment = harm.segment
@@ -168,7 +168,7 @@ class Corruption:
 
     def _draw(self, segments: list[StoredSegment]) -> _Harm | None:
         rng = self._rng
-        filled = [each for each in segments if each.header and each.end > DATA_START]
+        filled = _filled(segments)
         if not filled:
             return None
         segment = rng.choice((filled[-1], rng.choice(filled), rng.choice(filled)))
@@ -252,6 +252,14 @@ class Corruption:
                 self._trace.add(f"and gets a copy of the directory of {source.node_id}")
                 copy_directory(source.disk, path, disk, path)
         disk.sync_directory(DATA_DIRECTORY)
+
+
+def _segments_of(node: SimNode, group: RaftGroupId) -> list[StoredSegment]:
+    return stored_segments(node.disk, directory_of(group), durable=True)
+
+
+def _filled(segments: list[StoredSegment]) -> list[StoredSegment]:
+    return [each for each in segments if each.header and each.end > DATA_START]
 
 
 def _is_at_rest(disk: SimDisk, harm: _Harm) -> bool:

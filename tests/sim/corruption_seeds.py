@@ -19,9 +19,11 @@ _OTHER_FAULTS: Final = 3
 def with_corruption(drawn: Swarm) -> Swarm:
     """Draw a feature, and let about half of the faults be corruption."""
     rng = rng_for(drawn.seed, "corruption")
-    drawn = rng.choice(_FEATURES)(drawn)
-    if drawn.disk_bytes or drawn.wrong_clocks:
-        return drawn
+    # Slow disks make a run many times longer. Other seeds have both.
+    drawn = replace(drawn, slow_disks=False)
+    featured = rng.choice(_FEATURES)(drawn)
+    # Small disks and wrong clocks exclude corruption.
+    drawn = drawn if featured.disk_bytes or featured.wrong_clocks else featured
     others = [each for each in drawn.faults if each != "corruption"]
     others = rng.sample(others, min(len(others), _OTHER_FAULTS))
     return replace(
@@ -29,6 +31,8 @@ def with_corruption(drawn: Swarm) -> Swarm:
         faults=(*others, *["corruption"] * max(1, len(others))),
         fault_interval_s=drawn.fault_interval_s if drawn.replaces else rng.choice((0.1, 0.2)),
         fault_duration_s=max(drawn.fault_duration_s, 3.0),
+        # Faults do not damage what is only in the journal.
+        journal=replace(drawn.journal, checkpoint_s=0.5),
         encrypts=rng.random() < 0.3,
         # With rare passes, readers, elections and restarts meet the holes first.
         scrub_pause_s=rng.choice((0.3, 2.0, 6.0)),
