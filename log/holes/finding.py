@@ -46,6 +46,7 @@ class Hole:
         header: the stored header, if at most one of its bits is wrong. Then the hole is one batch.
         is_unreadable: the disk returns an error for some bytes, or the file ends before them.
         next_header: the header of the batch after the hole, if it is known.
+        has_intact_body: only a bit of the header is wrong, so the hole needs no copy.
     """
 
     byte_position: int
@@ -55,6 +56,7 @@ class Hole:
     header: BatchHeader | None = None
     is_unreadable: bool = False
     next_header: BatchHeader | None = None
+    has_intact_body: bool = False
 
     @property
     def indexes(self) -> range:
@@ -161,8 +163,26 @@ def _split(reader: SafeReader, found: survey.Hole, bound: Point) -> Iterator[Hol
             reader, byte_position, behind
         )
         next_header = _header_within(reader, behind, reader.size_bytes(), point, bound)
-        yield Hole(byte_position, behind, before, point, header, is_unreadable, next_header)
+        yield Hole(
+            byte_position,
+            behind,
+            before,
+            point,
+            header,
+            is_unreadable,
+            next_header,
+            not is_unreadable and _has_only_a_wrong_header(reader, byte_position, header),
+        )
         byte_position, before = behind, point
+
+
+def _has_only_a_wrong_header(
+    reader: SafeReader, byte_position: int, header: BatchHeader | None
+) -> bool:
+    if header is None or _header_at(reader, byte_position) is not None:
+        return False
+    body = reader.read_at(byte_position + HEADER_SIZE, header.body_length)
+    return crc32c(body) == header.body_crc
 
 
 def _upper_bound(reader: SafeReader, found: survey.Hole, bound: Point) -> Point:

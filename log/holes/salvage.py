@@ -8,7 +8,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.batch import Batch, decode_batches
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, decode_batches
 from quorumlog.log.holes.finding import Hole, examine_stretch
 from quorumlog.log.holes.patcher import Changing, Stretch
 from quorumlog.log.inspection.survey import Run
@@ -21,6 +21,7 @@ from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import read_header
 from quorumlog.log.segments.sparse_index import Entry
 from quorumlog.ports import Disk, File
+from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -61,8 +62,14 @@ def salvage(log: Log, index: int) -> Salvaged:
     with patcher.reading(written) as (file, cipher):
         contents = examine_stretch(file, cipher, stretch)
         runs = [_batches_of(file, cipher, run, index) for run in contents.runs]
-    holes = [hole for hole in contents.holes if hole.after.index > index]
-    return Salvaged(written.path, [run for run in runs if run], holes, stretch.behind.index)
+        holes = [hole for hole in contents.holes if hole.after.index > index]
+        runs += [_corrected(file, cipher, hole) for hole in holes if hole.has_intact_body]
+    return Salvaged(
+        written.path,
+        sorted(filter(None, runs), key=lambda run: run[0].header.index),
+        [hole for hole in holes if not hole.has_intact_body],
+        stretch.behind.index,
+    )
 
 
 def stored_batch(disk: Disk, directory: str, keys: "KeyRing | None", index: int) -> Batch | None:
@@ -102,9 +109,19 @@ def _batches_of(file: File, cipher: SegmentCipher | None, run: Run, index: int) 
     return [batch for batch in batches if batch.header.next_index > index]
 
 
+def _corrected(file: File, cipher: SegmentCipher | None, hole: Hole) -> list[Batch]:
+    assert hole.header is not None
+    body = file.read_at(hole.byte_position + HEADER_SIZE, hole.header.body_length)
+    return _decode(hole.header.encode() + body, cipher, hole.byte_position)
+
+
 def _read(file: File, cipher: SegmentCipher | None, at: int, size_bytes: int) -> list[Batch]:
+    return _decode(file.read_at(at, size_bytes), cipher, at)
+
+
+def _decode(data: Buffer, cipher: SegmentCipher | None, at: int) -> list[Batch]:
     try:
-        batches = decode_batches(file.read_at(at, size_bytes))
+        batches = decode_batches(data)
     except ProtocolError as error:
         raise Changing from error  # they were intact a moment ago
     return batches if cipher is None else [cipher.decrypt(batch, "", at) for batch in batches]

@@ -60,7 +60,7 @@ class Repair:
 
     Attributes:
         offsets: from the first to the last of their records. Empty for a segment's header.
-        sources: the nodes that had the copies, or ``MEMORY``, ``BUCKET`` and ``NO_COPY``.
+        sources: the nodes that had the copies, or the constants below.
     """
 
     group: RaftGroupId
@@ -72,6 +72,8 @@ class Repair:
     sources: tuple[str, ...]
 
 
+CHECKSUM = "checksum"
+"""It has told which bit of a header was wrong."""
 MEMORY = "memory"
 BUCKET = "bucket"
 NO_COPY = "no copy"

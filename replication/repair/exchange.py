@@ -39,6 +39,9 @@ from quorumlog.types import Index, NodeId, RaftGroupId
 MAX_ANSWERS: Final = 16
 """Answers that a node prepares at the same time. It ignores further questions."""
 
+_ATTEMPTS: Final = 5
+_PAUSE_S: Final = 0.02
+
 _log = get_logger(__name__)
 
 
@@ -155,7 +158,7 @@ class Exchange:
             read = partial(
                 read_answer if question.max_bytes else check_batches, log, question, damage.append
             )
-            answer = await self._reads.in_thread(read, Work.CATCH_UP)
+            answer = await self._when_settled(read)
             if question.max_bytes and not answer.batches and replica.core.recovering:
                 find = partial(read_quarantined, self._disk, log.directory, log.keys, question)
                 kept = await self._reads.in_thread(find, Work.CATCH_UP)
@@ -171,6 +174,14 @@ class Exchange:
         if truncations != log.end.truncations or not replica.takes_part:
             return None
         return replace(answer, commit_index=commit_index, purged_to=purged_to)
+
+    async def _when_settled(self, read: Callable[[], CopyAnswer]) -> CopyAnswer:
+        """The replica's own repair or its compaction may hold the segment for a moment."""
+        for _ in range(_ATTEMPTS - 1):
+            with suppress(Changing):
+                return await self._reads.in_thread(read, Work.CATCH_UP)
+            await asyncio.sleep(_PAUSE_S)
+        return await self._reads.in_thread(read, Work.CATCH_UP)
 
     async def _answer_older(self, replica: Replica, question: BatchQuestion) -> BatchAnswer:
         """A node before 0.8 copies a whole segment, and takes only committed batches."""

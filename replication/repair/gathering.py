@@ -148,7 +148,8 @@ class Gatherer:
         first batch after it that each source has."""
         index, log = filling.point.index, self._replica.log
         size_bytes = filling.hole.size_bytes
-        if batches := _fitting(filling, log.slice_in_memory(index, size_bytes), later):
+        in_memory = log.slice_in_memory(index, size_bytes) if index <= log.last_index else []
+        if batches := _fitting(filling, in_memory, later):
             return MEMORY, batches
         last_index = filling.hole.after.index - 1
         question = CopyQuestion(

@@ -21,6 +21,7 @@ from quorumlog.log.holes.patcher import Changing
 from quorumlog.log.segments.disk_errors import Unreadable
 from quorumlog.replication.repair.damage import Damage, Outlook, Repair, covers, joined
 from quorumlog.replication.repair.gathering import Gatherer
+from quorumlog.replication.repair.leadership import DamagedLeadership
 from quorumlog.replication.repair.segment_repair import Outcome, Rewrite, SegmentRepair
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
@@ -44,11 +45,7 @@ UNREADABLE_S: Final = 600.0
 _REWRITE_RETRY_S: Final = 60.0
 """The pause after a failed attempt at a new file, because each one closes the replica."""
 
-_HAND_OVER_INTERVAL_S: Final = 10.0
-_STUCK_TIMEOUTS: Final = 2
-_ABSTENTION_TIMEOUTS: Final = 6
-"""A leader that a hole has stalled for the first number of election timeouts leaves the elections
-to the others for the second."""
+_MAX_PATIENCE: Final = 8.0
 
 Places = set[int] | None
 """Byte positions in a segment. None: all of it."""
@@ -85,11 +82,8 @@ class Mender:
         self._reported = asyncio.Event()
         self._backoff = Backoff(_FIRST_RETRY_S, _LAST_RETRY_S)
         self._is_running = False
-        self._handed_over_at = -math.inf
         self._rewrite_failure = -math.inf, ""
-        self._stuck: tuple[int, float] | None = None
-        """The term that it leads without progress, and since when."""
-        self._abstains_until: float | None = None
+        self._leadership: DamagedLeadership | None = None
 
     @property
     def unreadable(self) -> str:
@@ -172,12 +166,9 @@ class Mender:
         """The batch ``index`` without its records, if it is unreadable, and only its header matters
         to the state machine. So the replica can serve the other records."""
         replica = self._replica()
-        if replica is None or not isinstance(replica.state_machine, RecordsInLog):
-            return None
         for damage in self.all_damage():
-            header = damage.header
-            if header is not None and header.index == index and header.kind is Kind.RECORDS:
-                return without_records(header)
+            if replica is not None and index in damage.indexes:
+                return _stand_in(replica, damage)
         return None
 
     def _damage_at(self, error: Corrupt | Unreadable, *, is_exact: bool) -> Damage | None:
@@ -217,18 +208,21 @@ class Mender:
 
     async def _run(self) -> None:
         try:
-            while self._suspects or self.damage or self._abstains_until is not None:
+            while self._has_work():
                 if self._group not in self._around.replicas:
-                    self._suspects, self.damage, self._abstains_until = {}, {}, None
+                    self._suspects, self.damage, self._leadership = {}, {}, None
                     return
                 self._reported.clear()
                 if (replica := self._replica()) is not None:
                     await self._examine_all(replica)
-                if (replica := self._replica()) is not None:
-                    self._watch_leadership(replica)
+                self._watch_leadership()
                 await self._rest()
         finally:
             self._is_running = False
+
+    def _has_work(self) -> bool:
+        abstains = self._leadership is not None and self._leadership.abstains
+        return bool(self._suspects or self.damage or abstains)
 
     async def _examine_all(self, replica: Replica) -> None:
         """Examine the suspects, and try the known damage again. The outcome for a segment replaces
@@ -312,7 +306,7 @@ class Mender:
     @property
     def _patience(self) -> float:
         """Peers get more time with each attempt, because they may be slow and not gone."""
-        return self._backoff.delay_s / _FIRST_RETRY_S
+        return min(self._backoff.delay_s / _FIRST_RETRY_S, _MAX_PATIENCE)
 
     def _note_repairs(self, repairs: list[Repair]) -> None:
         """Neighbouring holes count as one repair."""
@@ -372,16 +366,15 @@ class Mender:
         """Wait for the next attempt or report, and watch the leadership meanwhile."""
         if self._suspects and self._replica() is not None:
             await self._pause(self._reported, _POLL_S)
-        elif self._suspects or self.damage or self._abstains_until is not None:
+        elif self._has_work():
             until_s = self._loop.time() + self._backoff.next_s()
             while not self._reported.is_set() and (left_s := until_s - self._loop.time()) > 0:
                 await self._pause(self._reported, min(left_s, self._host.election_timeout_s))
-                if (replica := self._replica()) is not None:
-                    self._watch_leadership(replica)
+                self._watch_leadership()
 
     def opened(self) -> None:
         """The group has a new replica, whose files may have changed."""
-        self._abstains_until = self._stuck = None
+        self._leadership = None
         if self._is_running:
             for path in self.damage:
                 self._add_suspects(path, None)
@@ -394,27 +387,19 @@ class Mender:
 
     # -- the leadership ------------------------------------------------------------------------
 
-    def _watch_leadership(self, replica: Replica) -> None:
-        """A leader cannot send or apply a damaged batch. If that stalls the group, another member
-        may do better. In particular, a majority that lacks the batch proves that it was never
-        committed, and elects a leader that replaces it."""
-        core, now_s = replica.core, self._loop.time()
-        timeout_s = self._host.election_timeout_s + core.timeout_slack_s
-        if self._abstains_until is not None and (now_s >= self._abstains_until or not self.damage):
-            self._abstains_until = None
-            replica.resume_candidacy()
-        reached = min(core.commit_index, replica.applied_index)
-        is_stalled = any(each.indexes.stop - 1 > reached for each in self.all_damage())
-        if core.leadership is None or core.is_only_voter or not is_stalled:
-            self._stuck = None
-        elif self._stuck is None or self._stuck[0] != core.term:
-            self._stuck = core.term, now_s
-        elif now_s - self._stuck[1] >= _STUCK_TIMEOUTS * timeout_s:
-            _log.warning("leadership_given_up_for_damage", group=self._group)
-            self._abstains_until = now_s + _ABSTENTION_TIMEOUTS * timeout_s
-            replica.abstain()
+    def _leadership_of(self, replica: Replica) -> DamagedLeadership:
+        if self._leadership is None:
+            self._leadership = DamagedLeadership(replica, self._host.election_timeout_s)
+        return self._leadership
+
+    def _watch_leadership(self) -> None:
+        if (replica := self._replica()) is None:
+            return
+        damage, leadership = self.all_damage(), self._leadership_of(replica)
+        unappliable = [each.indexes for each in damage if _stand_in(replica, each) is None]
+        leadership.watch([each.indexes for each in damage], unappliable)
         if self.is_impaired:
-            self._begin_hand_over(replica)
+            leadership.hand_over()
 
     def _note_unreadable(self, error: Exception) -> None:
         text = error.damage if isinstance(error, Corrupt) else str(error)
@@ -422,17 +407,9 @@ class Mender:
             _log.error("replica_unreadable", group=self._group, error=text)
         self._unreadable = self._loop.time(), text
 
-    def _begin_hand_over(self, replica: Replica) -> bool:
-        """Rarely, because a leader takes no writes during a transfer, which may be declined."""
-        now_s = self._loop.time()
-        is_due = replica.serving and now_s - self._handed_over_at >= _HAND_OVER_INTERVAL_S
-        if is_due and replica.hand_over_to_ready("leadership_given_up_for_damage"):
-            self._handed_over_at = now_s
-        return replica.transferring
-
     async def _hand_over(self, replica: Replica, deadline_s: float) -> bool:
         """Return whether another replica has taken the leadership from this one."""
-        if not self._begin_hand_over(replica):
+        if not self._leadership_of(replica).hand_over():
             return False
         while replica.transferring and self._loop.time() < deadline_s:
             await self._pause(self._changed, _POLL_S)
@@ -447,6 +424,13 @@ class Mender:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await event.wait()
+
+
+def _stand_in(replica: Replica, damage: Damage) -> Batch | None:
+    header = damage.header
+    if header is None or header.kind is not Kind.RECORDS:
+        return None
+    return without_records(header) if isinstance(replica.state_machine, RecordsInLog) else None
 
 
 async def _nothing() -> None:

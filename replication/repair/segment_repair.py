@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorumlog.errors import Corrupt, IndexOutOfRange
-from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Kind
 from quorumlog.log.holes.closed import former_header, missing_segment
 from quorumlog.log.holes.filling import Filling, Part
 from quorumlog.log.holes.finding import Hole, find_holes
@@ -24,7 +24,7 @@ from quorumlog.log.segments.disk_errors import is_damage
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import Segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
-from quorumlog.replication.repair.damage import NO_COPY, Damage, Outlook, Repair, covers
+from quorumlog.replication.repair.damage import CHECKSUM, NO_COPY, Damage, Outlook, Repair, covers
 from quorumlog.replication.repair.gathering import (
     MAX_GATHERED_BYTES,
     Anchor,
@@ -184,6 +184,10 @@ class SegmentRepair:
         self.repairs.append(self._repair(nothing, 0, HEADER_BYTES, ()))
 
     async def _fill(self, written: WrittenSegment, hole: Hole, gatherer: Gatherer) -> None:
+        corrected = hole.header if hole.has_intact_body else None
+        if corrected is not None and await self._overwrite(written, hole, corrected.encode()):
+            self.repairs.append(self._repair(hole.offsets, 1, HEADER_SIZE, (CHECKSUM,)))
+            return
         term, anchor = await self._read(partial(_identity_of, self._replica.log, hole))
         filling = Filling(hole, term)
         gathered = await gatherer.fill(filling, anchor)
@@ -241,9 +245,8 @@ class SegmentRepair:
             self._note(hole, stored, Outlook.DELAYED, obstacle, ())
             return 0
         if not is_whole:
-            data += bytes(
-                hole.size_bytes - len(data) if fits else len(data)
-            )  # the rest of the hole
+            rest_of_hole = hole.size_bytes - len(data) if fits else len(data)
+            data += bytes(rest_of_hole)
         rewrite = outcome.rewrite = outcome.rewrite or Rewrite(written)
         rewrite.replacements.append((hole, data))
         rewrite.repairs.append(repair)

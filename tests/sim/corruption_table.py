@@ -21,7 +21,7 @@ from typing import NamedTuple
 import pytest
 
 from quorumlog.errors import Corrupt, Unavailable
-from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Kind
 from support.damaged_cluster import DamagedCluster
 from support.replica_cluster import draft
 from support.virtual_time import run
@@ -82,9 +82,9 @@ async def _check(mode: Mode, case: int, rng: random.Random) -> None:
 
     places = itertools.product(cluster.nodes, BATCHES)
     damaged = {place for bit, place in enumerate(places) if case >> bit & 1}
-    _damage(cluster, damaged, tail_node, mode, rng)
+    needing = _damage(cluster, damaged, tail_node, mode, rng)
     left = rng.sample(cluster.nodes, 2 if mode.loses_machine else 3)
-    lost = [batch for batch in BATCHES if all((node, batch) in damaged for node in left)]
+    lost = [batch for batch in BATCHES if all((node, batch) in needing for node in left)]
     for node in left if mode.down else ():
         await cluster.open_node(node)
     if mode.has_elections:
@@ -116,19 +116,26 @@ def _damage(
     tail_node: str | None,
     mode: Mode,
     rng: random.Random,
-) -> None:
+) -> set[tuple[str, int]]:
+    """Returns those that need a copy. A batch with one wrong bit in its header does not."""
+    needing = set()
     for node in cluster.nodes:
         records = cluster.record_places(node)
-        places = [records[batch] for batch in BATCHES if (node, batch) in damaged]
         if node == tail_node:
             # The first one at least. An intact tail may be committed by a later leader.
-            first, second = [it for it in cluster.places(node) if it[2].kind is Kind.RECORDS][-2:]
-            places += [first, second][: rng.randint(1, 2)]
-        for place in places:
+            tail = [it for it in cluster.places(node) if it[2].kind is Kind.RECORDS][-2:]
+            for place in tail[: rng.randint(1, 2)]:
+                cluster.flip(node, place)
+        for batch in (batch for batch in BATCHES if (node, batch) in damaged):
+            place = records[batch]
+            at = rng.randrange(0 if rng.random() < 0.25 else HEADER_SIZE, place[2].size_bytes)
             if mode.destroys:
                 cluster.destroy(node, place)
             else:
-                cluster.flip(node, place, rng.randrange(place[2].size_bytes), rng.randrange(8))
+                cluster.flip(node, place, at, rng.randrange(8))
+            if mode.destroys or at >= HEADER_SIZE:
+                needing.add((node, batch))
+    return needing
 
 
 async def _fail_nodes(cluster: DamagedCluster, rng: random.Random) -> None:

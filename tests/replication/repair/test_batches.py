@@ -142,6 +142,15 @@ async def test_a_batch_in_memory_needs_no_peer():
 
 
 @simulated
+async def test_a_flipped_bit_in_a_header_needs_no_peer():
+    cluster, node, _ = await cluster_with(size=1)
+    for at in range(0, HEADER_SIZE, 7):
+        cluster.flip(node, cluster.record_places(node)[5], at)
+        await cluster.assert_readable()
+    await cluster.close()
+
+
+@simulated
 async def test_a_frozen_peer_delays_a_reader_by_less_than_two_seconds():
     cluster, node, others = await cluster_with()
     drop(cluster, others[0], COPY_QUESTION, 68)
