@@ -138,7 +138,7 @@ class GroupHost:
         self._locks: dict[RaftGroupId, asyncio.Lock] = {}
         self._reopener = Reopener(
             replicas=self.replicas,
-            lock_of=self._lock_of,
+            lock_of=self.lock_of,
             reopen=self._reopen,
             retry_s=self._config.disk_full_retry_s,
         )
@@ -462,7 +462,7 @@ class GroupHost:
         """
         await self.space.start()
         self.close_idle_files()
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             if group in self.replicas:
                 raise InvariantViolation(f"group {group} is open already")
             spec = GroupSpec(members, state_machine, log_config)
@@ -474,7 +474,8 @@ class GroupHost:
                 replica.campaign()
             return replica
 
-    def _lock_of(self, group: RaftGroupId) -> asyncio.Lock:
+    def lock_of(self, group: RaftGroupId) -> asyncio.Lock:
+        """Held by whoever opens, closes or changes the directories of ``group``."""
         return self._locks.setdefault(group, asyncio.Lock())
 
     async def _open(
@@ -716,7 +717,7 @@ class GroupHost:
     async def close_group(self, group: RaftGroupId) -> None:
         """Close the group. Raises the error of the log's last flush, but the group is closed all
         the same."""
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             await self._close_group(group)
 
     async def _close_group(self, group: RaftGroupId) -> None:
@@ -740,7 +741,7 @@ class GroupHost:
         Raises:
             StorageError, OSError: the batches stay in the journal.
         """
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             if group not in self.replicas and self._files.journal.keeps(group):
                 write_back = partial(self._files.journal.write_back, group)
                 await self.executor.run(partial(self.space.reserve.covering, write_back))
@@ -798,7 +799,7 @@ class GroupHost:
             StorageError, OSError: a disk error. The group is closed, and :meth:`is_replica_removed`
                 completes the removal if it was already decided.
         """
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             replica = self.replicas.get(group)
             settled_index = None if replica is None else settled_without(replica)
             if replica is None or settled_index is None:
@@ -827,7 +828,7 @@ class GroupHost:
         """Make this node the only voter of the closed ``group``, whatever its members are
         (:mod:`quorumlog.replication.catch_up.takeover`). Raises as :meth:`open_group`."""
         await self.space.start()
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             if group in self.replicas:
                 raise InvariantViolation(f"group {group} is open")
             run = partial(self._takeover(group, generation).run, config, skip)
@@ -855,7 +856,7 @@ class GroupHost:
         await self._delete(group, self._files.delete_files)
 
     async def _delete(self, group: RaftGroupId, delete: Callable[[RaftGroupId], None]) -> None:
-        async with self._lock_of(group):
+        async with self.lock_of(group):
             await self._close_group(group)
             await self.executor.run(partial(delete, group))
             self._forget(group)

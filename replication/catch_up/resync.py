@@ -1,6 +1,6 @@
 """Quarantines the directory of a replica whose log is damaged, and replaces it with an empty one.
 
-``<group>`` is renamed to ``<group>.damaged-<n>`` and kept. Before that, the new directory is
+``<group>`` is renamed to ``<group>.damaged-<n>``. Before that, the new directory is
 completed under the name ``<group>.new``, with the same term and vote and a file ``recovering``: the
 replica has lost batches that it acknowledged, so it is no candidate and may grant only weak votes
 until it has them again (:mod:`quorumlog.replication.catch_up.recovery`). Renaming ``<group>`` is
@@ -51,7 +51,8 @@ MARKER_NAME: Final = "recovering"
 
 MAX_QUARANTINED: Final = 3
 """The limit of damaged directories that are kept per group. With this many, a damaged group stays
-closed. None of them is deleted automatically: an operator has to check the disk and remove them."""
+closed until an operator has checked the disk and removed them. A directory stays only while it has
+batches that the group has not confirmed (:mod:`quorumlog.replication.quarantine`)."""
 
 ONLY_COPY: Final = "This is the only copy"
 """The beginning of each way out for the only replica of a group."""

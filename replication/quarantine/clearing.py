@@ -377,7 +377,7 @@ class Clearing:
         """Run ``work`` while no takeover reads the files, and no deletion removes them."""
         if self.folder.source is Source.REPLICA and self._lineage is None:
             await self._find_lineage()
-        async with self._host._lock_of(self._group):
+        async with self._host.lock_of(self._group):
             covered = partial(self._host.space.reserve.covering, work)
             return await finish(self._host.executor.run(covered))
 

@@ -2,9 +2,10 @@
 
 import asyncio
 import math
+from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from quorumlog.errors import (
     Closed,
@@ -23,14 +24,12 @@ from quorumlog.replication.repair.damage import Damage, Outlook, Repair, covers,
 from quorumlog.replication.repair.gathering import Gatherer
 from quorumlog.replication.repair.leadership import DamagedLeadership
 from quorumlog.replication.repair.segment_repair import Outcome, Rewrite, SegmentRepair
+from quorumlog.replication.repair.surroundings import Surroundings
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import RecordsInLog
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.repair.repairs import Repairs
 
 _POLL_S: Final = 0.05
 _FIRST_RETRY_S: Final = 0.25
@@ -53,6 +52,19 @@ Places = set[int] | None
 _log = get_logger(__name__)
 
 
+class NodeRepairs(Protocol):
+    """What the menders of a node share."""
+
+    around: Surroundings
+    slots: asyncio.Semaphore
+
+    def start(self, work: Coroutine[Any, Any, None], name: str) -> None: ...
+
+    def note(self, repair: Repair) -> None: ...
+
+    def way_out(self, replica: Replica) -> str: ...
+
+
 class Mender:
     """The repairs of one group on this node, one segment at a time. It outlasts a reopening of the
     replica. Called in the event loop.
@@ -61,7 +73,7 @@ class Mender:
         damage: what could not be repaired so far, by the path of its segment.
     """
 
-    def __init__(self, group: RaftGroupId, repairs: "Repairs") -> None:
+    def __init__(self, group: RaftGroupId, repairs: NodeRepairs) -> None:
         self._group = group
         self._repairs = repairs
         self._around = repairs.around
