@@ -539,24 +539,21 @@ class GroupHost:
             )
         return self._repairs
 
-    def report_damage(self, group: RaftGroupId, error: Corrupt) -> bool:
+    def report_damage(self, group: RaftGroupId, error: Corrupt) -> None:
         """Something that does not read through ``Replica.reads`` has found damage in the files of
-        ``group``. Unless it is in a segment, the replica resyncs. Returns whether the group has
-        other replicas."""
+        ``group``. Unless it is in a segment, the replica resyncs."""
         replica = self.replicas.get(group)
         if replica is None:
-            return False
-        has_peers = bool(self.peers_of(replica))
+            return
         if replica.reads.is_of_log(error):
             replica.reads.report(error)
-        elif has_peers:
+        elif self.peers_of(replica):
             replica.fail(error)
         else:
             self.count_corruption()
             _log.error(
                 "only_copy_damaged", group=group, error=error.damage, way_out=self.only_copy_advice
             )
-        return has_peers
 
     def damaged_only_copies(self) -> list[RaftGroupId]:
         """The open groups with damage that no other replica can repair."""

@@ -43,8 +43,6 @@ class ReplicaReads:
     own error.
     """
 
-    __slots__ = ("_directory", "_mending", "_reads")
-
     def __init__(self, reads: DiskReads, directory: str, mending: Callable[[], Mending]) -> None:
         """``mending`` is called only after an error."""
         self._reads = reads

@@ -13,6 +13,7 @@ from quorumlog.cleaning import aborted, local_compaction
 from quorumlog.errors import Corrupt, DiskFull, OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.partition.leader import LedPartition
 from quorumlog.partition.transactions import Confirmation
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of
@@ -203,11 +204,15 @@ async def test_a_purged_segment_is_repaired_from_a_peer():
         replica = cluster.replica("c")
         first = replica.log.segments()[0]
         assert first.generation == 1
+        disk = cluster._disks["c"]
+        intact = disk.content(first.path)
+        disk.zero(first.path, DATA_START, first.size_bytes - DATA_START)
         with capture_logs() as events:
-            damage = Corrupt(first.path, 0, "this", "that")
+            damage = Corrupt(first.path, DATA_START, "a batch", "zeros")
             cluster.nodes["c"].host.report_damage(replica.group, damage)
             await cluster.wait(3)
-        assert "damaged_segment_mended" in [each["event"] for each in events]
+        assert "batches_repaired" in [each["event"] for each in events]
+        assert disk.content(first.path) == intact
         assert (
             values_of(cluster.stored("c")) == values_of(await cluster.read("c")) == [b"committed"]
         )

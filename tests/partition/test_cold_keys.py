@@ -113,7 +113,7 @@ async def cold_stream(**config):
         await cluster.lead("t", "a")
         await asyncio.sleep(2)
         cluster.replica = cluster.nodes["a"].host.replicas[cluster.group("t")]
-        cluster.replica.reads._executor = cluster
+        cluster.nodes["a"].host.reads._executor = cluster
         try:
             yield cluster
         finally:
@@ -159,7 +159,7 @@ async def test_a_long_cached_stream_is_read_in_steps():
 async def test_a_load_omits_the_records_that_retention_deletes_meanwhile():
     async with cold_stream() as cluster:
         load = await cluster.held_load()
-        cluster.replica.reads._executor = cluster.nodes["a"]
+        cluster.nodes["a"].host.reads._executor = cluster.nodes["a"]
         await cluster.broker.delete_before("t", 0, 30)
         await asyncio.sleep(2)
         cluster.disk_answers.set()
@@ -170,7 +170,7 @@ async def test_a_load_omits_the_records_that_retention_deletes_meanwhile():
 async def test_a_load_follows_its_records_into_the_bucket():
     async with cold_stream(local_retention_bytes=64 * 1024) as cluster:
         load = await cluster.held_load()
-        cluster.replica.reads._executor = cluster.nodes["a"]
+        cluster.nodes["a"].host.reads._executor = cluster.nodes["a"]
         for _ in range(60):
             await cluster.broker.produce("t", 0, event(None, bytes(1500)))
         await asyncio.sleep(10)
@@ -183,7 +183,7 @@ async def test_a_load_follows_its_records_into_the_bucket():
 async def test_a_load_has_no_gap_if_its_key_is_truncated_and_erased_meanwhile():
     async with cold_stream(cleanup="scavenge", min_compaction_lag_ms=1) as cluster:
         load = await cluster.held_load()
-        cluster.replica.reads._executor = cluster.nodes["a"]
+        cluster.nodes["a"].host.reads._executor = cluster.nodes["a"]
         await cluster.broker.truncate_key("t", 0, b"key", 15)
         async with asyncio.timeout(600):
             while cluster.replica.log.batch_at(20).header.kind is not Kind.GAP:

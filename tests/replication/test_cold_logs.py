@@ -72,7 +72,7 @@ async def test_a_restarted_replica_applies_its_backlog():
 async def test_a_replica_that_closes_during_a_read_applies_nothing_more():
     cluster, _, node = await filled(1)
     replica = await cluster.restart(node, SLOW_S)
-    await until(lambda: replica.reads.waiting, 5)
+    await until(lambda: cluster.hosts[node].reads.waiting, 5)
     await cluster.close()
     await asyncio.sleep(2 * SLOW_S)
     assert (values_of(replica), replica.failure) == ([], None)

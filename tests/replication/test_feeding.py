@@ -78,7 +78,7 @@ async def far_behind(
 
 
 def _tell_when_it_works(leader: Replica, disk: WatchedDisk) -> None:
-    executor = leader.reads._executor
+    executor = leader.reads._reads._executor
     run = executor.run
 
     def watched(function: Callable[[], object]) -> Any:

@@ -56,8 +56,9 @@ def test_a_load_takes_one_thread_if_the_page_cache_is_unknown(path, monkeypatch)
     with quorumlog.connect(path, exclusive=True) as client:
         store = client.event_store("e")
         numbers(store, 0)
-        (index,) = node_thread().nodes[str(path)]._open.node.core.controller.key_indexes.values()
+        core = node_thread().nodes[str(path)]._open.node.core
+        (index,) = core.controller.key_indexes.values()
         client._background.run(index.catch_up())
-        before = index.replica.reads.completed
+        before = core.host.reads.completed
         assert numbers(store, 7) == [*range(7, 1000, 100)]
-        assert index.replica.reads.completed == before + 1
+        assert core.host.reads.completed == before + 1
