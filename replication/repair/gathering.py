@@ -177,9 +177,6 @@ class Gatherer:
         )
         return usual_s * self._patience if host.has_contact(peer) else usual_s
 
-    def _maybe_older(self) -> list[NodeId]:
-        return list(self._older)
-
     async def _from_bucket(self, index: int, gathered: Gathered) -> list[Batch]:
         replica, contents = self._replica, self._around.contents
         if contents is None or index > replica.core.commit_index:
