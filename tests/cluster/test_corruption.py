@@ -16,7 +16,7 @@ RECORDS = 400
 
 
 @pytest.mark.slow
-def test_a_node_resyncs_a_damaged_replica_while_the_partition_stays_available(
+def test_a_node_resyncs_a_replica_without_its_vote_while_the_partition_stays_available(
     cluster: LocalCluster, client: Client
 ) -> None:
     topic = "damaged"
@@ -31,27 +31,26 @@ def test_a_node_resyncs_a_damaged_replica_while_the_partition_stays_available(
     assert len(segments) > 3
     for segment in segments[:-1]:
         flip_bits(segment)
+    (group / "hard-state").unlink()
     assert run(cluster.servers, "log", "verify", str(group)).returncode == 1
 
     victim.start()
     victim.wait_serving()
     expected = [f"{number} {VALUE}".encode() for number in range(RECORDS)]
     assert values_in(client, topic) == expected
-    # The scrubber finds the damage, or the first read of the damaged data.
-    quarantined = group.with_name(f"{group.name}.damaged-1")
-    wait_for("the damaged log to be quarantined", quarantined.exists)
+    wait_for("the quarantine to end", lambda: '"quarantine_cleared"' in victim.output.read_text())
+    assert not group.with_name(f"{group.name}.damaged-1").exists()
     wait_for("the replica to be complete", lambda: not (group / "recovering").exists())
     with client.producer(topic) as producer:
         producer.send(b"last")
     assert values_in(client, topic) == [*expected, b"last"]
     assert victim.terminate() == 0
     succeed(cluster.servers, "log", "verify", str(group))
-    # Without its path, verify does not check the quarantined copy.
     succeed(cluster.servers, "log", "verify", str(victim.data))
 
 
 @pytest.mark.slow
-def test_a_node_repairs_a_damaged_segment_without_copying_others(
+def test_a_node_repairs_damaged_segments_without_copying_others(
     cluster: LocalCluster, client: Client
 ) -> None:
     topic = "repaired"
@@ -63,16 +62,16 @@ def test_a_node_repairs_a_damaged_segment_without_copying_others(
     assert victim.terminate() == 0
     group = largest_group(victim.data)
     segments = sorted(group.glob("*.log"))
-    flip_bits(segments[1])
+    intact = {segment: segment.read_bytes() for segment in segments[:-1]}
+    for segment in intact:
+        flip_bits(segment)
     victim.start()
     victim.wait_serving()
-    kept = group / f"{segments[1].name}.damaged-1"
-    wait_for("the damaged segment to be repaired", kept.exists)
+    wait_for("the repairs", lambda: all(it.read_bytes() == data for it, data in intact.items()))
     assert values_in(client, topic) == [f"{number} {VALUE}".encode() for number in range(RECORDS)]
     assert victim.terminate() == 0
     succeed(cluster.servers, "log", "verify", str(group))
-    assert not group.with_name(f"{group.name}.damaged-1").exists()
-    assert not (group / "recovering").exists()
+    assert '"damaged_log_set_aside"' not in victim.output.read_text()
 
 
 @pytest.mark.slow
