@@ -440,6 +440,13 @@ class AdminService:
 
         return await recover_partitions(self._broker, request)
 
+    async def AcceptLoss(
+        self, request: quorumlog_pb2.AcceptLossRequest, caller: Caller
+    ) -> quorumlog_pb2.AcceptLossResponse:
+        from quorumlog.api.admin.loss_acceptance import accept_loss
+
+        return await accept_loss(self._broker, request)
+
     async def DrainNode(
         self, request: quorumlog_pb2.DrainNodeRequest, caller: Caller
     ) -> quorumlog_pb2.DrainNodeResponse:

@@ -161,6 +161,21 @@ groups:
           summary: "{{ $labels.instance }} keeps quarantined files, which may contain erased records."
           description: "`quorumlog cluster status` names them, and says how to read and delete them."
 
+      - alert: QuorumlogBatchesDamaged
+        expr: quorumlog_damaged_batches > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt batches that it cannot repair."
+          description: "`quorumlog cluster status` names their offsets, and says what to do."
+
+      - alert: QuorumlogReplicasUnreadable
+        expr: quorumlog_unreadable_replicas > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read some of its replicas."
+          description: "`quorumlog cluster status` shows the error, such as a missing key."
+
       - alert: QuorumlogCleaningFails
         expr: increase(quorumlog_cleaning_failures_total[10m]) > 0
         for: 15m

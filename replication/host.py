@@ -555,6 +555,11 @@ class GroupHost:
                 "only_copy_damaged", group=group, error=error.damage, way_out=self.only_copy_advice
             )
 
+    @property
+    def has_repairs(self) -> bool:
+        """False: nothing has used :attr:`repairs` yet, so no damage is known."""
+        return self._repairs is not None
+
     def damaged_only_copies(self) -> list[RaftGroupId]:
         """The open groups with damage that no other replica can repair."""
         damaged = (self.replicas.get(group) for group in self.repairs.damage())

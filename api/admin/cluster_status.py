@@ -7,6 +7,7 @@ reports with the replicas that the metadata assigns.
 
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import combinations, islice
 from typing import Final
 
@@ -16,6 +17,7 @@ from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import REOPENING
 from quorumlog.replication.readiness import Backlog
 from quorumlog.status.redundancy import one_replica_warning, two_replicas_warning
@@ -42,6 +44,7 @@ MAX_PROBLEMS: Final = 5
 
 TWO_REPLICAS: Final = "TwoReplicas"
 REPLICAS_LOADING: Final = "ReplicasLoading"
+BATCHES_DAMAGED: Final = "BatchesDamaged"
 
 _LEAST_LOAD: Final = 10_000
 """A smaller state loads within a moment of each start, which is no problem."""
@@ -60,7 +63,8 @@ class ReplicationSummary:
 
     Attributes:
         unknown: the partitions that seem to have a leader, which has not reported them.
-        leaderless: the names of the first few partitions without a leader.
+        awaiting_repair: those without a leader that have a majority, and damaged batches.
+        leaderless: the names of the first few other partitions without a leader.
         leads, holds, in_sync: by node, the partitions that it leads, its replicas, and those of its
             replicas that are in sync.
     """
@@ -70,7 +74,7 @@ class ReplicationSummary:
     ) -> None:
         """``states`` is None if this node does not know the partitions."""
         self.partitions = self.moving = 0
-        self.without_leader = self.under_replicated = self.unknown = 0
+        self.without_leader = self.under_replicated = self.unknown = self.awaiting_repair = 0
         self.leaderless: list[str] = []
         self.leads: Counter[NodeId] = Counter()
         self.holds: Counter[NodeId] = Counter()
@@ -114,7 +118,9 @@ class ReplicationSummary:
         leader = broker.partition_status(partition.group).leader
         if leader is None or (states is not None and states.has_no_leader(partition.holders)):
             self.without_leader += 1
-            if len(self.leaderless) < MAX_LEADERLESS_NAMED:
+            if states is not None and _awaits_repair(states, partition):
+                self.awaiting_repair += 1
+            elif len(self.leaderless) < MAX_LEADERLESS_NAMED:
                 topic = self._metadata.topic_of(partition.group)
                 self.leaderless.append(f"{topic.name}/{partition.partition}")
             self.under_replicated += 1
@@ -149,6 +155,7 @@ class ReplicationSummary:
         status.partitions = self.partitions
         status.partitions_moving = self.moving
         status.partitions_without_leader = self.without_leader
+        status.partitions_awaiting_repair = self.awaiting_repair
         status.leaderless.extend(self.leaderless)
         if self._states is None:
             return
@@ -161,12 +168,30 @@ class ReplicationSummary:
                 status.replicas_closed += 1
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
+        if self._states.damage:
+            status.problems.extend(self._damaged(self._states))
         status.problems.extend(self._loading(self._states))
         status.problems.extend(self._two_replicas())
         status.problems.extend(islice(self._one_replica(), MAX_PROBLEMS))
         status.problems.extend(islice(self._unheard(self._states), MAX_PROBLEMS))
         if not self.under_replicated:
             status.problems.extend(self._voters_behind(self._states))
+
+    def _damaged(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
+        from quorumlog.status.damage import advice_on
+
+        metadata = self._metadata
+        groups = [it for it in sorted(states.damage) if it == METADATA_GROUP or metadata.group(it)]
+        critical = partial(quorumlog_pb2.Problem, name=BATCHES_DAMAGED, severity="critical")
+        for group in groups[:MAX_PROBLEMS]:
+            topic = "" if group == METADATA_GROUP else metadata.topic_of(group).name
+            for message, action in advice_on(metadata, group, states.damage[group]):
+                yield critical(message=clip(message), action=action, topic=topic)
+        if len(groups) > MAX_PROBLEMS:
+            yield critical(
+                message=f"{len(groups):,} partitions in all have batches that are not repaired",
+                action="Solve the others first, or run `quorumlog cluster scrub` for all places.",
+            )
 
     def _loading(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
         """First the replicas that are stuck, then those that lack the most."""
@@ -262,6 +287,15 @@ class ReplicationSummary:
             partition=partition.partition,
             reason=reason,
         )
+
+
+def _awaits_repair(states: ReplicaStates, partition: PartitionInfo) -> bool:
+    """Whether damage explains that it has no leader. A recovery would not help then."""
+    group = partition.group
+    if group not in states.damage:
+        return False
+    up = [node for node in partition.replicas if node in states.reports]
+    return 2 * sum(not states.is_closed(group, node) for node in up) > len(partition.replicas)
 
 
 def _warning(

@@ -1,8 +1,8 @@
 """The methods of the Peer service with which other nodes ask this node about its state.
 
-Each method responds only for this node, and changes nothing. The node that asks combines the
-responses: see ``PeerCalls.ask_nodes`` and the modules of ``status/``. A new method of the
-service needs a handler with its name here.
+Each method responds only for this node, and only ``AcceptLoss`` changes anything. The node that
+asks combines the responses: see ``PeerCalls.ask_nodes`` and the modules of ``status/``. A new
+method of the service needs a handler with its name here.
 
 ``PeerService`` (``service.py``) takes each method that it does not define itself from this class.
 The caller has been admitted before a handler runs, so no handler looks at ``caller``.
@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from quorumlog.access.callers import Caller
 from quorumlog.broker.limits import MAX_POSITIONS
+from quorumlog.control.accepted_loss import accept_loss_here
 from quorumlog.control.controller import Controller
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
@@ -74,6 +75,12 @@ class ReportService:
         if request.HasField("committed_from") and request.groups:
             return await survey.committed_here(request.groups[0], request.committed_from)
         return await survey.copies_here(request.groups)
+
+    async def AcceptLoss(
+        self, request: peer_pb2.AcceptLossRequest, caller: Caller
+    ) -> peer_pb2.AcceptLossReply:
+        await accept_loss_here(self._host, request)
+        return peer_pb2.AcceptLossReply()
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
         """Report the disk space and the traffic of this node's replicas. ``topic`` is the Raft

@@ -41,6 +41,11 @@ class Damage:
     silent: tuple[NodeId, ...] = ()
     obstacle: str = ""
 
+    @property
+    def is_whole_file(self) -> bool:
+        """The segment is missing, or has no usable header."""
+        return self.place.start == 0
+
     def error(self, way_out: str) -> StorageError | Unavailable:
         """The error for a reader that needs these batches."""
         what = describe(self.indexes, self.offsets)

@@ -125,10 +125,22 @@ class Repairs:
         if group in self._menders:
             await self._menders[group].accept_loss(indexes, timeout_s)
 
+    def needs_offline_repair(self, replica: Replica) -> bool:
+        """Whether ``replica`` is an only copy for which :meth:`accept_loss` is not the way out. A
+        node without a network forgets its damage with each program."""
+        host, mender = self.around.host, self._menders.get(replica.group)
+        if host.peers_of(replica):
+            return False
+        if host.is_alone or self.around.contents is None:
+            return True
+        if not isinstance(replica.state_machine, RecordsInLog):
+            return True
+        return mender is not None and any(each.is_whole_file for each in mender.all_damage())
+
     def way_out(self, replica: Replica) -> str:
         """What an operator can do about batches of which no copy is left."""
         host, contents = self.around.host, self.around.contents
-        if not host.peers_of(replica):
+        if self.needs_offline_repair(replica):
             return host.only_copy_advice
         if contents is None:
             return "Restore a backup, or stop all members and run `quorumlog log repair` on each"

@@ -192,7 +192,7 @@ class SegmentRepair:
         filling = Filling(hole, term)
         gathered = await gatherer.fill(filling, anchor)
         for missing in filling.missing:
-            if self._may_give_up(hole, missing):
+            if self._may_give_up(hole, missing, gathered):
                 filling.give_up(missing)
                 gathered.add_source(NO_COPY)
         filled_bytes = await self._store(written, filling, gathered)
@@ -211,14 +211,15 @@ class SegmentRepair:
                     self._path, hole.byte_position, "batches", got
                 )
 
-    def _may_give_up(self, hole: Hole, missing: Part) -> bool:
+    def _may_give_up(self, hole: Hole, missing: Part, gathered: Gathered) -> bool:
         machine = self._replica.state_machine
         if not isinstance(machine, RecordsInLog):
             return False
         # The command that has deleted records repeats the commands before them, but none after.
         has_only_records = hole.header is not None and hole.header.kind is Kind.RECORDS
         is_deleted = missing.after.offset < machine.first_offset + has_only_records
-        return is_deleted or covers(self._accepted, missing.indexes)
+        # With an obstacle, a copy may exist.
+        return is_deleted or (covers(self._accepted, missing.indexes) and not gathered.obstacle)
 
     async def _store(self, written: WrittenSegment, filling: Filling, gathered: Gathered) -> int:
         """Write the first batches of the hole that ``filling`` has, or leave them to a rewrite.

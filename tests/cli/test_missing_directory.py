@@ -29,6 +29,7 @@ cluster raise-level
 cluster recover-partitions
 cluster remove n --yes
 cluster scrub
+cluster accept-loss t 0
 cluster settings
 cluster status
 cluster transfer t 0

@@ -90,6 +90,7 @@ cluster balance
 cluster clients
 cluster check-objects
 cluster scrub
+cluster accept-loss spare 0
 cluster can-stop node-1
 cluster add node-1
 cluster move spare 0 --to node-1

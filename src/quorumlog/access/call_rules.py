@@ -406,6 +406,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AddVoter": _MANAGE_CLUSTER,
         "RemoveNode": _MANAGE_CLUSTER,
         "RecoverPartitions": _MANAGE_CLUSTER,
+        "AcceptLoss": _MANAGE_CLUSTER,
         "DrainNode": _MANAGE_CLUSTER,
         "AlterCluster": _MANAGE_CLUSTER,
         "RaiseFeatureLevel": _MANAGE_CLUSTER,

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from quorumlog.admin.damage_checks import check_moves_keep_copies, check_removal_keeps_metadata
 from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.errors import (
@@ -143,6 +144,7 @@ class ClusterAdmin:
         if new_nodes:
             bucket = await self._bucket_access_for([topic])
             bucket.check_admits(topic, new_nodes)
+        await check_moves_keep_copies(self._broker, [(topic, partition, wanted)])
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
         await self._check_room(f"{name}/{number}", partition, wanted)
@@ -231,6 +233,7 @@ class ClusterAdmin:
             if replacement not in alive:
                 raise UnsafeChange(f"node {replaced_by} is not up: start it first")
             self._check_eligible([replacement])
+        await check_removal_keeps_metadata(self._broker, node.id)
         while True:
             present, voters_index = self._metadata_voters(), metadata.voters_index
             plan = await self._evacuation(node, alive, replacement)
@@ -379,6 +382,7 @@ class ClusterAdmin:
         topics, racks = metadata.topics(), self._broker.racks()
         plan = partial(evacuation, topics, node.id, eligible, replacement, racks, bucket.successors)
         moves = plan(DiskRoom(moving_partitions(metadata), reports).pick)
+        await check_moves_keep_copies(self._broker, moves)
         led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
         check_reassignments(metadata, moves, up, led)
         return _Evacuation(moves, avoids_full_disks=moves != plan())

@@ -171,6 +171,9 @@ class TopicAdmin:
             eligible = metadata.eligible_nodes(candidates.nodes)
             # Compute the moves that the command will cause, to refuse those that are unsafe now.
             moves = resized(metadata.topics(), topic, replicas, eligible)
+            from quorumlog.admin.damage_checks import check_moves_keep_copies
+
+            await check_moves_keep_copies(self._broker, moves)
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
             check_reassignments(metadata, moves, alive, led)
         command = metadata_pb2.AlterTopic(

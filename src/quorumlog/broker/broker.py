@@ -109,6 +109,7 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.search import Search
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.transaction_state import OpenTransaction
+    from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
     from quorumlog.status.reports.copies import Copy
     from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
@@ -993,6 +994,10 @@ class Broker:
     async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> "Sequence[Copy]":
         """What ``node`` has of ``groups``. Raises the error of the call."""
         return await self._controller.survey.copies_on(node, groups)
+
+    async def accept_loss_on(self, node: NodeId, request: "AcceptLossRequest") -> None:
+        """Let ``node`` give up lost batches of its replica. Raises the error of the call."""
+        await self._controller.accept_loss_on(node, request)
 
     async def replica_states(
         self, groups: Sequence[RaftGroupId] = (), *, may_be_recent: bool = False

@@ -90,6 +90,7 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 if TYPE_CHECKING:
     from quorumlog.control.partition_contents import PartitionContents
     from quorumlog.control.placement.balance import BalanceReconciler
+    from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
     from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
     from quorumlog.status.reports.replacements import Replacement
     from quorumlog.tiering.object_check import ObjectCheck
@@ -824,6 +825,15 @@ class Controller:
         other node for that."""
         is_open = METADATA_GROUP in self._host.replicas
         return is_open and (self._local_replicas.has_tried_all or not self.metadata.topics())
+
+    async def accept_loss_on(self, node: NodeId, request: "AcceptLossRequest") -> None:
+        """Let ``node``, which may be this one, give up lost batches of its replica."""
+        from quorumlog.control.accepted_loss import CALL_S, accept_loss_here
+
+        if node == self._host.node_id:
+            await accept_loss_here(self._host, request)
+        else:
+            await self._calls.ask_node("AcceptLoss", request, node, CALL_S)
 
     def closed_partitions(self) -> Mapping[RaftGroupId, str]:
         """The partitions that this node could not open, with the reasons."""

@@ -8,6 +8,8 @@ they may have to elect a leader.
 A replica that is loading does not count yet (:mod:`quorumlog.replication.readiness`). One that is
 stuck does, because waiting would not help, but the last ready replica of its group has to stay.
 
+A replica with batches that it cannot read is no full copy, and does not count either.
+
 An unknown state is an obstacle. So is a group with one or two replicas, which always needs all of
 them, unless the caller accepts that.
 """
@@ -21,6 +23,7 @@ from quorumlog.metadata.levels import LEVEL_0_2, LEVEL_0_3
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.releases import Level, release_of
 from quorumlog.protocol.workers import is_part_of, machines_of
+from quorumlog.status.reports.damage import describe_all
 from quorumlog.status.reports.replica_states import (
     GroupView,
     ReplicaState,
@@ -46,6 +49,7 @@ _ACCEPT: Final = (
     "Waiting does not help with fewer than three replicas. Give them three, or accept the "
     "interruption with --allow-unavailable."
 )
+_SEE_DAMAGE: Final = "First follow the advice of `quorumlog cluster status` on the damaged batches."
 _SEE_STATUS: Final = "If a partition stays without a leader, see `quorumlog cluster status`."
 
 
@@ -102,7 +106,7 @@ def check_stop(
         view = states.view(group)
         unready: list[_Cause] = []
         if view is not None and stop.keeps_majority(view):
-            unready = stop.unready(group, view)
+            unready = stop.unready(group, view) or stop.damaged(group, view)
             if not unready:
                 continue
         if allow_unavailable and stop.always_interrupts(view, nodes):
@@ -184,6 +188,20 @@ class _Stop:
             )
             for node in counting
             if node in loading
+        ]
+
+    def damaged(self, group: RaftGroupId, view: GroupView) -> list[_Cause]:
+        """The damaged replicas that prevent the stop, in a group that keeps its majority."""
+        damage = self._states.damage.get(group)
+        if not damage or not any(map(self._stops, view.voting)):
+            return []
+        counting = self._counting(view)
+        if view.is_majority([node for node in counting if node not in damage]):
+            return []
+        return [
+            _Cause(f"{self._names(node)} cannot read {describe_all(damage[node])}", _SEE_DAMAGE)
+            for node in counting
+            if node in damage
         ]
 
     def always_interrupts(self, view: GroupView | None, nodes: Sequence[NodeId]) -> bool:

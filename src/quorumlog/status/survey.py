@@ -42,6 +42,7 @@ from quorumlog.types import NodeId, RaftGroupId
 if TYPE_CHECKING:
     from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
     from quorumlog.status.reports.copies import Copy
+    from quorumlog.status.reports.damage import DamageReport
 
 MAX_GROUPS: Final = 5000
 """Groups in one request. The answer is about 1 MB."""
@@ -267,7 +268,15 @@ class GroupSurvey:
             self._host.readiness.loading(),
             verified_ms if groups else {},
             None if groups else min(verified_ms.values(), default=0),
+            self._damage_here(groups),
         )
+
+    def _damage_here(self, groups: Sequence[RaftGroupId]) -> "DamageReport":
+        if not self._host.has_repairs:
+            return {}
+        from quorumlog.status.reports.damage import damage_here
+
+        return damage_here(self._host, groups)
 
     async def _led_groups_of(
         self, nodes: Sequence[NodeId], groups: Sequence[RaftGroupId]
@@ -302,6 +311,7 @@ def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
         later.loading,
         {**earlier.verified_ms, **later.verified_ms},
         later.oldest_verified_ms,
+        {**earlier.damage, **later.damage},
     )
 
 

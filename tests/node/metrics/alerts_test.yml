@@ -517,6 +517,36 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_damaged_batches{job="quorumlog",instance="a"}', values: 0 2x8 0x10}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorumlogBatchesDamaged
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has corrupt batches that it cannot repair."
+              description: "`quorumlog cluster status` names their offsets, and says what to do."
+      - eval_time: 11m
+        alertname: QuorumlogBatchesDamaged
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_unreadable_replicas{job="quorumlog",instance="a"}', values: 0 2x8 0x10}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorumlogReplicasUnreadable
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot read some of its replicas."
+              description: "`quorumlog cluster status` shows the error, such as a missing key."
+      - eval_time: 11m
+        alertname: QuorumlogReplicasUnreadable
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_object_storage_lost_objects{job="quorumlog",instance="a"}', values: 0 2x8 0x10}
     alert_rule_test:
       - eval_time: 1m

@@ -49,6 +49,7 @@ def test_each_alert_has_a_problem_of_the_same_name_and_severity():
     del severities["ProblemsUnknown"]
     severities[cluster_status.TWO_REPLICAS] = "warning"
     severities[cluster_status.REPLICAS_LOADING] = "warning"
+    severities[cluster_status.BATCHES_DAMAGED] = "critical"
     severities[open_transactions.PROBLEM] = open_transactions.SEVERITY
     assert RULES[open_transactions.PROBLEM]["expr"].endswith(f" > {open_transactions.MAX_OPEN_S}")
     assert severities == {name: rule["labels"]["severity"] for name, rule in RULES.items()}

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog.cli.backups.recover import recover
+from quorumlog.cli.cluster.accept_loss import accept_loss
 from quorumlog.cli.cluster.balance import balance
 from quorumlog.cli.cluster.changes import add, cancel_moves, drain, move, raise_level, remove
 from quorumlog.cli.cluster.check_objects import check_objects
@@ -69,6 +70,7 @@ for command in (add, remove, drain, move, cancel_moves, balance, raise_level, re
 cluster.add_command(check_objects)
 cluster.add_command(recover_partitions)
 cluster.add_command(scrub)
+cluster.add_command(accept_loss)
 
 
 @cluster.command()

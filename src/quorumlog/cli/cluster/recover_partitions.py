@@ -199,7 +199,7 @@ def _table_consequences(table: str) -> Iterator[str]:
             "Kafka transactions whose commit is lost are aborted where they are still open: "
             "restart the transactional producers"
         )
-    elif readers := _readers_in(table):
+    elif readers := readers_in(table):
         yield (
             f"the committed offsets of {readers} may be rolled back, so records are redelivered, "
             "and exactly-once outputs are written twice. To avoid that, stop the consumers first, "
@@ -228,13 +228,13 @@ def _without_offsets(table: str) -> str:
     _, _, name = table.partition(".")
     reset = command_line("quorumlog group reset {} --topic TOPIC --to earliest", name)
     return (
-        f"if {_readers_in(table)} has no committed offset left, a consumer that starts at latest "
+        f"if {readers_in(table)} has no committed offset left, a consumer that starts at latest "
         "(Kafka's default) skips the unread records. Stop the consumers first, and after the "
         f"recovery run `{reset}` for each topic, or name an offset or a time"
     )
 
 
-def _readers_in(table: str) -> str:
+def readers_in(table: str) -> str:
     """Whose committed offsets ``table`` holds, for use in a sentence. Empty: it holds none."""
     if table == SHARED_GROUPS:
         return "Kafka consumer groups"

@@ -71,7 +71,12 @@ def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator
 
 
 def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
-    if count := info.partitions_without_leader:
+    if count := status.partitions_awaiting_repair:
+        yield _Finding(
+            f"{_partitions_have(count)} no leader, because of batches that are not repaired",
+            "Follow the advice of the problem BatchesDamaged, which keeps all other records.",
+        )
+    if count := info.partitions_without_leader - status.partitions_awaiting_repair:
         message = f"{_partitions_have(count)} no leader"
         if status.leaderless:
             # The status names only the first partitions. The dots remain if there are more.

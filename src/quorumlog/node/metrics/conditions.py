@@ -116,6 +116,8 @@ class NodeFacts:
         late_purges: the worst partition of each topic, by the topic's label in the metrics.
         damaged: the way out for each damaged only copy, by the name of the partition.
         quarantined: a description and an action for each folder of quarantined files that stay.
+        repairs: what it has repaired in the last hour, worded to follow its name.
+        unreadable: the errors that no repair helps, by the name of the partition.
         other_clusters: a message and an action for each node of another cluster.
     """
 
@@ -129,6 +131,8 @@ class NodeFacts:
     late_purges: Mapping[str, LatePurge] = field(default_factory=dict, kw_only=True)
     damaged: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     quarantined: Sequence[tuple[str, str]] = field(default=(), kw_only=True)
+    repairs: Sequence[str] = field(default=(), kw_only=True)
+    unreadable: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     other_clusters: Sequence[tuple[str, str]] = field(default=(), kw_only=True)
 
 
@@ -386,7 +390,12 @@ def _corruption(node: NodeFacts) -> Iterator[Finding]:
     # No other replica repairs these, so they do not end with time.
     for name, way_out in sorted(node.damaged.items()):
         yield Finding(f"{node.name} has found damaged records in {name}", f"{way_out}.")
-    if not node.damaged and _risen(node, f.CORRUPTIONS, _HOUR_S):
+    for repair in node.repairs:
+        yield Finding(
+            f"{node.name} {repair}",
+            "Check the disk, and run `quorumlog cluster scrub` to find further corruption.",
+        )
+    if not (node.damaged or node.repairs) and _risen(node, f.CORRUPTIONS, _HOUR_S):
         yield Finding(
             f"{node.name} has found a damaged log in the last hour",
             "See in its log whether the replica has recovered, and check the disk.",
@@ -398,6 +407,18 @@ def _quarantined_files(node: NodeFacts) -> Iterator[Finding]:
         unnamed = [("quarantined files", "See quarantined_files_kept in its log.")]
         for what, action in node.quarantined or unnamed:
             yield Finding(f"{node.name} keeps {what}", action)
+
+
+def _replicas_unreadable(node: NodeFacts) -> Iterator[Finding]:
+    if not node.metrics.value(f.UNREADABLE_REPLICAS):
+        return
+    errors = node.unreadable or {"a partition": "see replica_unreadable in its log"}
+    for name, error in errors.items():
+        yield Finding(
+            f"{node.name} could not read its replica of {name} in the last 10 minutes: {error}",
+            "The data may be intact. Give the node the missing key or access to the file, or check "
+            "the disk. Then restart the node.",
+        )
 
 
 def _object_storage_fails(node: NodeFacts) -> Iterator[Finding]:
@@ -672,6 +693,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "SlowDisk": ("warning", _slow_disk),
     "Corruption": ("warning", _corruption),
     "QuarantinedFiles": ("warning", _quarantined_files),
+    "ReplicasUnreadable": ("warning", _replicas_unreadable),
     "CleaningFails": ("warning", _cleaning_fails),
     "ObjectStorageFails": ("warning", _object_storage_fails),
     "ErasureStuck": ("warning", _erasure_stuck),

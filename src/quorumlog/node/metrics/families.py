@@ -255,6 +255,20 @@ DISK_SIZE = _gauge("quorumlog_disk_size_bytes", "Size of the file system of the 
 DISK_FREE = _gauge("quorumlog_disk_free_bytes", "Space in it that the node can use.")
 DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for lack of space.")
 CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a corrupt log.")
+REPAIRED_BATCHES = _counter(
+    "quorumlog_repaired_batches_total",
+    "Corrupt batches that the node has replaced, by a copy or after an accepted loss.",
+)
+REPAIRED_BYTES = _counter("quorumlog_repaired_bytes_total", "Bytes that it has written for them.")
+DAMAGED_BATCHES = _gauge(
+    "quorumlog_damaged_batches",
+    "Corrupt batches that the node has found, and could not repair yet.",
+)
+UNREADABLE_REPLICAS = _gauge(
+    "quorumlog_unreadable_replicas",
+    "Replicas whose data the node could not read in the last 10 minutes for another reason than "
+    "corruption, such as a missing key.",
+)
 VERIFIED = _gauge(
     "quorumlog_verified_timestamp_seconds",
     "When this node last scrubbed a whole replica and found no corruption, since the Unix epoch: "

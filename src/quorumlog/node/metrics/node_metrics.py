@@ -27,6 +27,7 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import NodeCore, Resources
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
+from quorumlog.node.metrics.damage import DamageMetrics
 from quorumlog.node.metrics.expiry import add_certificates, add_tokens
 from quorumlog.node.metrics.files import FileMetrics
 from quorumlog.node.metrics.group_lag import GroupLagMetrics
@@ -106,6 +107,7 @@ class NodeMetrics:
         self._clock = clock
         self._certificates = certificates
         self._other_clusters = other_clusters
+        self._damage = DamageMetrics(host, controller.metadata)
         limit = config.metrics_max_names
         partitions = PartitionMetrics(host, controller, tables, limit)
         groups = GroupLagMetrics(
@@ -136,7 +138,9 @@ class NodeMetrics:
             waiting_moves=lambda: controller.move_room.waiting,
             bucket_fault=lambda: controller.bucket.reason,
             late_purges=lambda: partitions.late_purges,
-            damaged=self._damaged,
+            damaged=self._damage.only_copies,
+            repairs=self._damage.recent_repairs,
+            unreadable=self._damage.unreadable,
             quarantined=lambda: kept_files(controller),
             other_clusters=other_clusters,
         )
@@ -144,17 +148,6 @@ class NodeMetrics:
     async def close(self) -> None:
         await self.problems.close()
         await self.scraper.close()
-
-    def _damaged(self) -> dict[str, str]:
-        """The way out for each damaged only copy, by the name of the partition."""
-        metadata = self._controller.metadata
-        ways_out = {}
-        for group in self._host.damaged_only_copies():
-            name = "the cluster's metadata"
-            if (partition := metadata.group(group)) is not None:
-                name = f"{metadata.topic_of(group).name}/{partition.partition}"
-            ways_out[name] = self._host.only_copy_advice
-        return ways_out
 
     async def _collect(self, samples: Samples) -> None:
         self._read_node(samples)
@@ -255,8 +248,7 @@ class NodeMetrics:
         samples.set(f.JOURNAL_SIZE, host.journal.size_bytes)
         samples.set(f.DISK_DELAY, host.disk_monitor.delay_s())
         samples.set(f.DISK_FULL, host.space.is_low)
-        samples.set(f.CORRUPTIONS, host.counts.corruptions)
-        samples.set(f.DAMAGED_ONLY_COPIES, len(host.damaged_only_copies()))
+        self._damage.add(samples)
         remains = self._controller.quarantine.remains
         for state, is_kept in ("waiting", False), ("kept", True):
             found = [each for each in remains if bool(each.reason) == is_kept]

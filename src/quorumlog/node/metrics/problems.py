@@ -74,6 +74,8 @@ class ProblemWatch:
         late_purges: Callable[[], Mapping[str, LatePurge]] = dict,
         damaged: Callable[[], Mapping[str, str]] = dict,
         quarantined: Callable[[], Sequence[tuple[str, str]]] = tuple,
+        repairs: Callable[[], Sequence[str]] = tuple,
+        unreadable: Callable[[], Mapping[str, str]] = dict,
         other_clusters: Callable[[], Sequence[tuple[str, str]]] = tuple,
     ) -> None:
         """
@@ -87,9 +89,12 @@ class ProblemWatch:
             late_purges: returns the partitions with too many aborted transactions.
             damaged: returns the way out for each damaged only copy, by the name of the partition.
             quarantined: returns a description and an action for each folder of files that stay.
+            repairs, unreadable: return these fields of ``NodeFacts``.
             other_clusters: returns a message and an action for each node of another cluster.
         """
         self._damaged = damaged
+        self._repairs = repairs
+        self._unreadable = unreadable
         self._quarantined = quarantined
         self._late_purges = late_purges
         self._other_clusters = other_clusters
@@ -138,6 +143,8 @@ class ProblemWatch:
                 waiting_moves=self._waiting_moves(),
                 late_purges=self._late_purges(),
                 damaged=self._damaged(),
+                repairs=self._repairs(),
+                unreadable=self._unreadable(),
                 quarantined=self._quarantined(),
                 other_clusters=self._other_clusters(),
             )

@@ -235,7 +235,7 @@ class ReplicaStatesRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaStatesReply(_message.Message):
-    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s", "loading", "verified_ms", "oldest_verified_ms")
+    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s", "loading", "verified_ms", "oldest_verified_ms", "damage")
     class Replica(_message.Message):
         __slots__ = ("node", "state", "lag_records", "lag_bytes")
         NODE_FIELD_NUMBER: _ClassVar[int]
@@ -307,6 +307,29 @@ class ReplicaStatesReply(_message.Message):
         key: int
         value: int
         def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    class Damage(_message.Message):
+        __slots__ = ("group", "first_index", "next_index", "first_offset", "next_offset", "outlook", "content", "silent", "obstacle", "offline_advice")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
+        NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
+        FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        OUTLOOK_FIELD_NUMBER: _ClassVar[int]
+        CONTENT_FIELD_NUMBER: _ClassVar[int]
+        SILENT_FIELD_NUMBER: _ClassVar[int]
+        OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+        OFFLINE_ADVICE_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        first_index: int
+        next_index: int
+        first_offset: int
+        next_offset: int
+        outlook: str
+        content: str
+        silent: _containers.RepeatedScalarFieldContainer[str]
+        obstacle: str
+        offline_advice: str
+        def __init__(self, group: _Optional[int] = ..., first_index: _Optional[int] = ..., next_index: _Optional[int] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., outlook: _Optional[str] = ..., content: _Optional[str] = ..., silent: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., offline_advice: _Optional[str] = ...) -> None: ...
     LED_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     HELD_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -316,6 +339,7 @@ class ReplicaStatesReply(_message.Message):
     LOADING_FIELD_NUMBER: _ClassVar[int]
     VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
     OLDEST_VERIFIED_MS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGE_FIELD_NUMBER: _ClassVar[int]
     led: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Led]
     closed: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Closed]
     held_back: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.HeldBack]
@@ -325,7 +349,8 @@ class ReplicaStatesReply(_message.Message):
     loading: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Loading]
     verified_ms: _containers.ScalarMap[int, int]
     oldest_verified_ms: int
-    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ..., loading: _Optional[_Iterable[_Union[ReplicaStatesReply.Loading, _Mapping]]] = ..., verified_ms: _Optional[_Mapping[int, int]] = ..., oldest_verified_ms: _Optional[int] = ...) -> None: ...
+    damage: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Damage]
+    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ..., loading: _Optional[_Iterable[_Union[ReplicaStatesReply.Loading, _Mapping]]] = ..., verified_ms: _Optional[_Mapping[int, int]] = ..., oldest_verified_ms: _Optional[int] = ..., damage: _Optional[_Iterable[_Union[ReplicaStatesReply.Damage, _Mapping]]] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("topic",)
@@ -462,6 +487,29 @@ class BacklogsReply(_message.Message):
     BACKLOGS_FIELD_NUMBER: _ClassVar[int]
     backlogs: _containers.RepeatedCompositeFieldContainer[BacklogsReply.Backlog]
     def __init__(self, backlogs: _Optional[_Iterable[_Union[BacklogsReply.Backlog, _Mapping]]] = ...) -> None: ...
+
+class AcceptLossRequest(_message.Message):
+    __slots__ = ("node_id", "group", "ranges", "has_commands")
+    class Range(_message.Message):
+        __slots__ = ("first_index", "next_index")
+        FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
+        NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
+        first_index: int
+        next_index: int
+        def __init__(self, first_index: _Optional[int] = ..., next_index: _Optional[int] = ...) -> None: ...
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    HAS_COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    group: int
+    ranges: _containers.RepeatedCompositeFieldContainer[AcceptLossRequest.Range]
+    has_commands: bool
+    def __init__(self, node_id: _Optional[str] = ..., group: _Optional[int] = ..., ranges: _Optional[_Iterable[_Union[AcceptLossRequest.Range, _Mapping]]] = ..., has_commands: bool = ...) -> None: ...
+
+class AcceptLossReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class CopiesRequest(_message.Message):
     __slots__ = ("groups", "committed_from")

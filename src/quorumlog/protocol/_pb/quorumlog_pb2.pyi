@@ -955,7 +955,7 @@ class ClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes", "leaderless", "restored")
+    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes", "leaderless", "restored", "partitions_awaiting_repair")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -981,6 +981,7 @@ class ClusterStatus(_message.Message):
     REPORTING_NODES_FIELD_NUMBER: _ClassVar[int]
     LEADERLESS_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_AWAITING_REPAIR_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: str
     version: str
@@ -1006,7 +1007,8 @@ class ClusterStatus(_message.Message):
     reporting_nodes: _containers.RepeatedScalarFieldContainer[str]
     leaderless: _containers.RepeatedScalarFieldContainer[str]
     restored: Restore
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ..., leaderless: _Optional[_Iterable[str]] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ...) -> None: ...
+    partitions_awaiting_repair: int
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ..., leaderless: _Optional[_Iterable[str]] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ..., partitions_awaiting_repair: _Optional[int] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("name", "severity", "message", "action", "node", "topic", "group")
@@ -1198,6 +1200,50 @@ class ScrubResponse(_message.Message):
     is_done: bool
     node_id: str
     def __init__(self, read_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., checked_replicas: _Optional[int] = ..., corrupt: _Optional[_Iterable[_Union[ScrubResponse.Place, _Mapping]]] = ..., unchecked: _Optional[_Iterable[_Union[ScrubResponse.Unchecked, _Mapping]]] = ..., is_done: bool = ..., node_id: _Optional[str] = ...) -> None: ...
+
+class LostBatches(_message.Message):
+    __slots__ = ("first_index", "next_index", "first_offset", "next_offset", "content")
+    FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    first_index: int
+    next_index: int
+    first_offset: int
+    next_offset: int
+    content: str
+    def __init__(self, first_index: _Optional[int] = ..., next_index: _Optional[int] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., content: _Optional[str] = ...) -> None: ...
+
+class AcceptLossRequest(_message.Message):
+    __slots__ = ("topic", "partition", "group", "confirmed")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    group: int
+    confirmed: _containers.RepeatedCompositeFieldContainer[LostBatches]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., group: _Optional[int] = ..., confirmed: _Optional[_Iterable[_Union[LostBatches, _Mapping]]] = ...) -> None: ...
+
+class AcceptLossResponse(_message.Message):
+    __slots__ = ("group", "lost", "unanswered", "obstacles", "is_table", "sets_loss_guard", "offline_advice")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    UNANSWERED_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLES_FIELD_NUMBER: _ClassVar[int]
+    IS_TABLE_FIELD_NUMBER: _ClassVar[int]
+    SETS_LOSS_GUARD_FIELD_NUMBER: _ClassVar[int]
+    OFFLINE_ADVICE_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    lost: _containers.RepeatedCompositeFieldContainer[LostBatches]
+    unanswered: _containers.RepeatedCompositeFieldContainer[Obstacle]
+    obstacles: _containers.RepeatedCompositeFieldContainer[Obstacle]
+    is_table: bool
+    sets_loss_guard: bool
+    offline_advice: str
+    def __init__(self, group: _Optional[int] = ..., lost: _Optional[_Iterable[_Union[LostBatches, _Mapping]]] = ..., unanswered: _Optional[_Iterable[_Union[Obstacle, _Mapping]]] = ..., obstacles: _Optional[_Iterable[_Union[Obstacle, _Mapping]]] = ..., is_table: bool = ..., sets_loss_guard: bool = ..., offline_advice: _Optional[str] = ...) -> None: ...
 
 class PlanBalanceRequest(_message.Message):
     __slots__ = ()

@@ -15,7 +15,7 @@ independent of its state (:mod:`quorumlog.replication.readiness`).
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.partition.uploaded import count_offsets
 from quorumlog.protocol._pb import peer_pb2
@@ -24,6 +24,9 @@ from quorumlog.replication.replica import Replica
 from quorumlog.status.reports.bucket import MAX_REASON_CHARACTERS
 from quorumlog.status.reports.held_back import HeldBack
 from quorumlog.types import NodeId, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.status.reports.damage import DamagedRange, DamageReport
 
 IN_SYNC_S: Final = 2.0
 
@@ -118,6 +121,7 @@ class NodeReport:
     """When the replicas of the requested groups were last verified. 0: never."""
     oldest_verified_ms: int | None = None
     """The oldest such time of all replicas, in a report about all groups."""
+    damage: "DamageReport" = field(default_factory=dict)
 
 
 class ReplicaStates:
@@ -137,7 +141,11 @@ class ReplicaStates:
                         self._views[group] = term, led.view
         self.loading: dict[RaftGroupId, dict[NodeId, Backlog]] = {}
         """The replicas that are not ready to lead."""
+        self.damage: dict[RaftGroupId, dict[NodeId, Sequence[DamagedRange]]] = {}
+        """The batches that replicas cannot read. Such a replica may be in sync nevertheless."""
         for node, report in reports.items():
+            for group, ranges in report.damage.items():
+                self.damage.setdefault(group, {})[node] = ranges
             for group, backlog in report.loading.items():
                 self.loading.setdefault(group, {})[node] = backlog
             for group in report.recovering:
@@ -247,6 +255,8 @@ def _follower(replica: Replica, node: NodeId) -> ReplicaView:
 
 def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
     """Encode for another node."""
+    from quorumlog.status.reports.damage import damage_messages
+
     return peer_pb2.ReplicaStatesReply(
         led=[
             peer_pb2.ReplicaStatesReply.Led(
@@ -288,11 +298,14 @@ def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
         ],
         verified_ms={int(group): time_ms for group, time_ms in report.verified_ms.items()},
         oldest_verified_ms=report.oldest_verified_ms,
+        damage=damage_messages(report.damage),
     )
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:
     """Decode the report of ``node``. An entry without a term for each group is left out."""
+    from quorumlog.status.reports.damage import damage_of
+
     led = [
         Led([RaftGroupId(group) for group in entry.groups], entry.terms, _view_of(node, entry))
         for entry in reply.led
@@ -325,6 +338,7 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
         loading,
         {RaftGroupId(group): time_ms for group, time_ms in reply.verified_ms.items()},
         reply.oldest_verified_ms if reply.HasField("oldest_verified_ms") else None,
+        damage_of(reply.damage),
     )
 
 
