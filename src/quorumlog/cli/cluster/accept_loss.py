@@ -96,9 +96,10 @@ async def _scrub(client: "AsyncClient", topic: str, partition: int) -> bool:
     from quorumlog.client.reports.scrub import ClusterScrub
 
     report = await ClusterScrub(client, [topic], None).run()
-    faults = [*report.unchecked, *(each for each in report.corrupt if not each.is_repaired)]
+    faulty = {each.partition for each in report.unchecked}
+    faulty |= {each.partition for each in report.corrupt if not each.is_repaired}
     has_answer = any(not node.error for node in report.nodes)
-    return has_answer and all(each.partition != partition for each in faults)
+    return has_answer and partition not in faulty
 
 
 def _plan_lines(result: _Result) -> Iterator[str]:
