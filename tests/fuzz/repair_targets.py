@@ -46,8 +46,8 @@ def _batches() -> list[Batch]:
 
 def _copy_messages() -> list[bytes]:
     return [
-        CopyQuestion(9, 3, 4, 500, 6, 2).encode(),
-        CopyQuestion(9, 1, 1, 0, 1, 0).encode(),
+        CopyQuestion(9, 3, 4, 500, 6, 2, 3).encode(),
+        CopyQuestion(9, 1, 1, 0, 1, 0, 0).encode(),
         CopyAnswer(9, Match.SAME, 7, 6, 5, 0, join_batches(_batches()[:2])).encode(),
         CopyAnswer(9, Match.QUARANTINED, checked_through=4).encode(),
     ]
