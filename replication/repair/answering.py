@@ -33,7 +33,9 @@ def read_answer(
     Raises:
         QuorumlogError, Changing: it cannot be told now whether the log has the batches.
     """
-    answer = CopyAnswer(question.nonce, _match_of(log, question))
+    answer = CopyAnswer(
+        question.nonce, _match_of(log, question), checked_through=log.start_index - 1
+    )
     patcher = log.patcher()
     index = max(question.first_index, log.start_index)
     while index <= min(question.through_index, log.last_index):

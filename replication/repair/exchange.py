@@ -112,7 +112,7 @@ class Exchange:
                     nonce,
                     Match.UNKNOWN,
                     commit_index,
-                    checked_through=commit_index,
+                    checked_through=0 if question.max_bytes else commit_index,
                     batches=answer.batches,
                 )
         return None

@@ -49,11 +49,13 @@ class Gathered:
         sources: where the batches came from.
         obstacle: why a copy that exists, or may exist, was not used.
         is_superseded: a member with a later term does not have the anchor.
+        deleted_through: a member has deleted the batches through this index as old.
     """
 
     sources: list[str] = field(default_factory=list)
     obstacle: str = ""
     is_superseded: bool = False
+    deleted_through: int = 0
 
     def add_source(self, source: str) -> None:
         if source not in self.sources:
@@ -159,6 +161,7 @@ class Gatherer:
         async with aclosing(self._answers(question)) as answers:
             async for peer, answer in answers:
                 gathered.is_superseded |= answer.match is Match.NEWER
+                gathered.deleted_through = max(gathered.deleted_through, answer.checked_through)
                 batches = _fitting(filling, self._usable(filling, answer, gathered), later)
                 if batches and (filling.hole.header is None or filling.is_identical(batches[0])):
                     return peer, batches

@@ -64,8 +64,8 @@ class CopyAnswer:
     Attributes:
         cleaned_to: their segment is compacted by all keys before this offset.
         purged_to: the log has no aborted batch before this offset.
-        checked_through: for a question without bytes: the requested batches through this index are
-            committed, and intact or deleted.
+        checked_through: the requested batches through this index are committed and deleted. For a
+            question without bytes, they may also be intact.
     """
 
     nonce: int

@@ -69,7 +69,8 @@ class Outcome:
         is_unfinished: there is more to do at once.
         needs_reopening: the log was opened around a hole that is filled now.
         beyond_repair: the segment is missing, foreign or without a header. Or a later leader has
-            replaced batches in or after a hole whose terms are unknown.
+            replaced batches in or after a hole whose terms are unknown. Or the replica has to apply
+            batches that the others have deleted, so it needs their state.
         is_restorable: it is missing, but can be created again as one hole.
     """
 
@@ -199,17 +200,28 @@ class SegmentRepair:
         rest = replace(hole, byte_position=hole.byte_position + filled_bytes)
         if filling.missing and hole.next_header is not None:
             await self._write(partial(self._patcher.bridge, written, hole.next_header, hole.end))
-        core = self._replica.core
         for missing in filling.missing:
             outlook = Outlook.SILENT if gatherer.silent else Outlook.LOST
             self._note(rest, missing, outlook, gathered.obstacle, tuple(gatherer.silent))
-            # Raft cannot find where the logs part without the terms.
-            is_replaced = gathered.is_superseded and term is None and not filled_bytes
-            if is_replaced and missing.after.index - 1 > core.commit_index:
-                got = "destroyed headers among batches that a later leader has replaced"
-                self._outcome.beyond_repair = Corrupt(
-                    self._path, hole.byte_position, "batches", got
-                )
+            if not filled_bytes and (got := self._why_beyond_repair(filling, missing, gathered)):
+                error = Corrupt(self._path, hole.byte_position, "batches", got)
+                self._outcome.beyond_repair = error
+
+    def _why_beyond_repair(self, filling: Filling, missing: Part, gathered: Gathered) -> str:
+        """Why the replica cannot go on with its log, or empty."""
+        replica, header, last_index = self._replica, filling.hole.header, missing.after.index - 1
+        # Raft cannot find where the logs part without the terms.
+        is_replaced = gathered.is_superseded and filling.term is None
+        if is_replaced and last_index > replica.core.commit_index:
+            return "destroyed headers among batches that a later leader has replaced"
+        has_only_records = header is not None and header.kind is Kind.RECORDS
+        has_stand_in = has_only_records and isinstance(replica.state_machine, RecordsInLog)
+        next_to_apply = max(missing.before.index, replica.applied_index + 1)
+        is_deleted = next_to_apply <= min(last_index, gathered.deleted_through)
+        # A replica that may still get the batches from the bucket waits for that.
+        if is_deleted and not has_stand_in and not gathered.obstacle:
+            return "corrupt batches that it has not applied, and that the others have deleted"
+        return ""
 
     def _may_give_up(self, hole: Hole, missing: Part, gathered: Gathered) -> bool:
         machine = self._replica.state_machine

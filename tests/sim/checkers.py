@@ -209,7 +209,7 @@ class Checker(ConvergenceChecks):
             if seen.forgotten:
                 check_recovered(node, history, seen.forgotten, log, holes, "is a voter again")
             seen.forgotten = []
-        elif not self._nodes[node].was_corrupted and not self._metadata.may_recover(node, group):
+        elif not self._may_resync(node, group):
             raise Violation(f"{node} group {group} resyncs, although it has lost no log")
         self._follow_log(node, history, seen, log)
         seen.durable_index = log.durable_index
@@ -227,6 +227,13 @@ class Checker(ConvergenceChecks):
         check_bounds(f"{node} group {group}", replica, settings, seen.largest_batch_bytes)
         check_deposed(node, replica)
         check_quiesced(node, replica, holes)
+
+    def _may_resync(self, node: NodeId, group: RaftGroupId) -> bool:
+        """Holes are no reason, unless the other replicas may have deleted their batches."""
+        machine, free_index = self._nodes[node], self.history(group).starts[-1].free_index
+        destroyed = machine.holes.destroyed.get(directory_of(group), ())
+        is_deleted = any(index <= free_index for index in destroyed)
+        return machine.was_corrupted or is_deleted or self._metadata.may_recover(node, group)
 
     def _check_commits(
         self, node: NodeId, history: GroupHistory, seen: _Seen, replica: Replica, was_leader: bool

@@ -175,3 +175,21 @@ async def test_deleted_records_need_no_copy_and_no_operator():
         assert [cluster.damage(name) for name in "abc"] == [[], [], []]
         assert any(NO_COPY in it.sources for name in "abc" for it in cluster.repairs(name).recent)
         assert [record.offset for record in cluster.stored()] == [3, 4]
+
+
+@simulated
+async def test_a_replica_gets_a_state_if_the_others_have_deleted_a_batch_that_it_has_to_apply():
+    async with Damaged() as cluster:
+        await cluster.writers()
+        await cluster.write(*batches(40))
+        cluster.destroy("c", 1, with_header=True)
+        await cluster.power_off("c")
+        replica = cluster.replica()
+        await replica.propose(replica.state_machine.start_draft(38, replica.log.last_index))
+        await cluster.wait(3)
+        assert all(cluster.replica(name).log.start_index > 10 for name in "ab")
+        await cluster.power_on("c")
+        await cluster.wait(15)
+        assert cluster.damage("c") == []
+        assert cluster.replica("c").applied_index == replica.applied_index
+        assert [record.offset for record in cluster.stored("c")] == [38, 39]
