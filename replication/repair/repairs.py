@@ -81,7 +81,7 @@ class Repairs:
         self.counts.size_bytes += repair.size_bytes
         self.recent.append(repair)
         _log.warning(
-            "batches_repaired",
+            "damaged_segment_mended",
             group=repair.group,
             file=repair.path,
             batches=repair.batches,

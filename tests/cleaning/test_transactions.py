@@ -211,7 +211,7 @@ async def test_a_purged_segment_is_repaired_from_a_peer():
             damage = Corrupt(first.path, DATA_START, "a batch", "zeros")
             cluster.nodes["c"].host.report_damage(replica.group, damage)
             await cluster.wait(3)
-        assert "batches_repaired" in [each["event"] for each in events]
+        assert "damaged_segment_mended" in [each["event"] for each in events]
         assert disk.content(first.path) == intact
         assert (
             values_of(cluster.stored("c")) == values_of(await cluster.read("c")) == [b"committed"]

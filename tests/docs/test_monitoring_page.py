@@ -1,21 +1,28 @@
-"""docs/operations/monitoring.md promises names of log events."""
+"""docs/operations/monitoring.md promises that the names of its log events are stable."""
 
 import re
+from functools import cache
 from pathlib import Path
 
 import quorumlog
 from docs.examples import ROOT
+from upgrade.release import RELEASES, extract_source, source_of
 
-PAGE = (ROOT / "docs" / "operations" / "monitoring.md").read_text("utf-8")
+PAGE = "docs/operations/monitoring.md"
 
 
-def test_the_log_events_of_the_page_exist() -> None:
+@cache
+def sources() -> str:
     package = Path(quorumlog.__file__).parent
     directories = [package, *(path for path in package.iterdir() if path.is_symlink())]
-    sources = "".join(
+    return "".join(
         path.read_text("utf-8") for directory in directories for path in directory.rglob("*.py")
     )
-    rows = re.findall(r"^\| `.*", PAGE.partition("\n## Log events\n")[2], re.MULTILINE)
+
+
+def missing_events(tree: Path) -> list[str]:
+    page = (tree / PAGE).read_text("utf-8")
+    rows = re.findall(r"^\| `.*", page.partition("\n## Log events\n")[2], re.MULTILINE)
     events = {
         event
         for row in rows
@@ -23,4 +30,15 @@ def test_the_log_events_of_the_page_exist() -> None:
         for event in re.findall(r"`([a-z]+_[a-z_]+)`", cell)
     }
     assert len(events) > 30
-    assert [event for event in sorted(events) if f'"{event}"' not in sources] == []
+    return [event for event in sorted(events) if f'"{event}"' not in sources()]
+
+
+def test_the_log_events_of_the_page_exist() -> None:
+    assert missing_events(ROOT) == []
+
+
+def test_the_log_events_of_the_last_release_exist(tmp_path: Path) -> None:
+    commit = RELEASES[max(RELEASES)]
+    source_of(commit)  # skips the test if the git history lacks the release
+    extract_source(commit, tmp_path, PAGE)
+    assert missing_events(tmp_path) == []
