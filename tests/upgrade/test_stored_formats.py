@@ -27,6 +27,8 @@ from quorumlog.metadata.levels import (
     raise_command,
 )
 from quorumlog.metadata.state import MetadataState
+from quorumlog.replication.catch_up.resync import ResyncMarker, read_marker, write_marker
+from quorumlog.runtime.system import SystemDisk
 from upgrade import stored_formats
 from upgrade.release import (
     DOWNGRADES,
@@ -91,6 +93,14 @@ for index, command in enumerate(pickle.load(sys.stdin.buffer), 1):
 pickle.dump(found, sys.stdout.buffer)
 """
 
+READ_MARKER = """
+import dataclasses, pickle, sys
+from quorumlog.replication.catch_up.resync import read_marker
+from quorumlog.runtime.system import SystemDisk
+
+pickle.dump(dataclasses.astuple(read_marker(SystemDisk(), sys.argv[1])), sys.stdout.buffer)
+"""
+
 
 def run_release(commit, *arguments, stdin=b""):
     environment = os.environ | {"PYTHONPATH": str(source_of(commit))}
@@ -141,6 +151,15 @@ def test_a_feature_level_guards_every_new_format():
     new_versions = set(versions_in(Path(quorumlog.__file__).parent) - of_0_7)
     new_names = set(stored_formats.names()) - names_of(RELEASE_0_7)
     assert new_versions | (new_names - IGNORED_BY_RELEASE_0_7) == NEEDS_LEVEL_0_8
+
+
+@pytest.mark.parametrize("reason", ["rot", "x" * 2000], ids=["short", "longest"])
+def test_release_0_7_ignores_the_former_end_in_a_resync_marker(tmp_path, reason):
+    write_marker(SystemDisk(), str(tmp_path), ResyncMarker(5000, 1, reason, 0, (3, 40)))
+    marker = read_marker(SystemDisk(), str(tmp_path))
+    assert marker == ResyncMarker(5000, 1, reason[:984], 0, (3, 40))
+    answer = run_release(RELEASE_0_7, "-c", READ_MARKER, tmp_path)
+    assert pickle.loads(answer) == (5000, 1, marker.reason, 0)
 
 
 def random_command(rng, state):
