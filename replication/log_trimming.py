@@ -9,7 +9,7 @@ nothing.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -48,6 +48,7 @@ class LogTrimming:
         on_damage: Callable[[Corrupt], object],
         saves_states: bool = False,
         idleness: Idleness | None = None,
+        prepare: Callable[[Replica], Awaitable[None]] | None = None,
     ) -> None:
         """Does nothing before :meth:`run`.
 
@@ -61,6 +62,7 @@ class LogTrimming:
             saves_states: save a state whenever only that prevents the removal of a file. Otherwise
                 files wait for the states that are saved anyway.
             idleness: while the node is idle, only :meth:`wake` starts a turn.
+            prepare: called at the start of each turn, and may release further files.
         """
         self._replica = replica
         self._clock = clock
@@ -70,6 +72,7 @@ class LogTrimming:
         self._on_damage = on_damage
         self._saves_states = saves_states
         self._idleness = idleness or Idleness()
+        self._prepare = prepare
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
@@ -114,6 +117,8 @@ class LogTrimming:
             Corrupt: the first segment cannot be read.
         """
         replica = self._replica()
+        if self._prepare is not None:
+            await self._prepare(replica)
         segments, damage = await replica.trimmer.segments_before_damage()
         if isinstance(damage, Corrupt):
             self._on_damage(damage)

@@ -38,6 +38,7 @@ from quorumlog.control.members.claim_check import ClaimCheck, is_address
 from quorumlog.control.members.metadata_voters import MetadataVoterReconciler
 from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.control.members.registration import RegistrationReconciler
+from quorumlog.control.metadata_rescue import MetadataRescue
 from quorumlog.control.placement.move_room import MoveRoom
 from quorumlog.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.control.purge import PurgeReconciler
@@ -402,6 +403,7 @@ class Controller:
             trim_draft=trim_draft,
             on_damage=partial(self._host.report_damage, METADATA_GROUP),
             saves_states=True,
+            prepare=MetadataRescue(self._host, self._proposer.propose).release_damage,
             idleness=self._host.idleness,
         )
         self._host.space.on_low(self._trimming.wake)

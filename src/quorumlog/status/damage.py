@@ -16,9 +16,9 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 ByNode = Mapping[NodeId, Sequence[DamagedRange]]
 
 _LOST_METADATA: Final = (
-    "Stop no node, because its memory may have the only complete state. Run `quorumlog cluster "
-    "backup DIR` now, and restore that backup into a new cluster. If it fails, restore an earlier "
-    "one."
+    "Stop no node: one that has applied these batches replaces them by a snapshot within minutes. "
+    "If the problem stays on a minority of the nodes, replace those. Otherwise restore a backup "
+    "with `quorumlog cluster restore`."
 )
 _DELAYED: Final = (
     "A copy may exist, and the node keeps trying. Start the nodes that are down, free space on "
@@ -44,16 +44,17 @@ def advice_on(metadata: MetadataState, group: RaftGroupId, damage: ByNode) -> It
     """At most one for the batches without a known copy, and one for those whose repair waits."""
     name = name_of(metadata, group)
     if missing := without_copy(damage):
+        where = f" on {names_of(metadata, sorted(damage))}" if group == METADATA_GROUP else ""
         what, silent = describe_all(missing), names_of(metadata, silent_in(missing))
         way_out = _way_out(metadata, group, missing)
         if silent:
             yield Advice(
-                f"{name} cannot read {what}, and the replicas that may have a copy do not answer: "
-                f"{silent}",
+                f"{name}{where} cannot read {what}, and the replicas that may have a copy do not "
+                f"answer: {silent}",
                 f"Start {silent}, and the repair continues. Only if that is impossible: {way_out}",
             )
         else:
-            yield Advice(f"{name} has no intact copy of {what}", way_out)
+            yield Advice(f"{name}{where} has no intact copy of {what}", way_out)
     delayed = {node: ranges for node, found in damage.items() if (ranges := _delayed(found))}
     if delayed:
         ranges = [each for found in delayed.values() for each in found]
