@@ -15,6 +15,7 @@ from docs.examples import ROOT, examples, is_shown
 from quorumlog import Client
 from quorumlog.errors import QuorumlogError
 from support.command_line import COMMAND, environment_for, run, succeed
+from support.corrupt_nodes import flip
 from support.machines import Machine
 from support.small_disks import mounted
 from support.waiting import wait_for
@@ -175,17 +176,34 @@ def test_a_disk_is_full(operator):
         producer.send(b"again")
 
 
+def corrupt(machines):
+    """A restart empties their memory, which has the recent batches."""
+    for each in machines:
+        each.kill()
+    for each in machines:
+        each.start()
+    for each in machines:
+        each.wait_serving()
+    with Client(*(each.listen for each in machines)) as client:
+        wait_for("all replicas", lambda: not client.cluster_status().problems)
+    flip(machines, ORDERS[50])
+
+
 def test_a_disk_has_corrupt_data(operator):
-    *_, third = operator.cluster()
-    third.kill()
-    segments = max((sorted(each.glob("*.log")) for each in third.data.glob("groups/*")), key=len)
-    with segments[0].open("r+b") as file:
-        file.seek(100_000)
-        file.write(b"damage")
-    operator.runs(third, code=1)
-    operator.starts(third)
-    operator.repeats(third)
+    first, _, third = operator.cluster()
+    corrupt([third])
+    operator.runs(first)
+    operator.repeats(first)
     assert operator.orders() == ORDERS
+
+
+def test_a_batch_is_lost(operator):
+    machines = operator.cluster()
+    corrupt(machines)
+    plan = operator.runs(machines[0], code=1)
+    operator.runs(machines[0])
+    offsets = list(map(int, re.findall(r"\d+", plan.splitlines()[1])))
+    assert operator.orders() == ORDERS[: offsets[0]] + ORDERS[offsets[-1] + 1 :]
 
 
 def test_a_node_is_lost_for_good(operator):

@@ -47,15 +47,15 @@ def _synced_bytes(path):
 def flip(nodes, text):
     """Flip a bit of ``text`` on all ``nodes``."""
     for path, at in [place_of(node, text) for node in nodes]:
-        _write(path, at, bytes([text[0] ^ 1]))
+        overwrite(path, at, bytes([text[0] ^ 1]))
 
 
 def zero_page(nodes, text):
     for path, at in [place_of(node, text) for node in nodes]:
-        _write(path, at - at % PAGE, bytes(PAGE))
+        overwrite(path, at - at % PAGE, bytes(PAGE))
 
 
-def _write(path, at, data):
+def overwrite(path, at, data):
     with path.open("r+b") as file:
         file.seek(at)
         file.write(data)
@@ -114,6 +114,5 @@ def follow(servers, advice, *more, code=0):
 
 
 def read_all(servers, topic):
-    with Client(*servers) as client:
-        with client.consumer(topic, follow=False, retry_timeout_s=20) as consumer:
-            return [record.value for record in consumer]
+    with Client(*servers) as client, client.consumer(topic, follow=False) as consumer:
+        return [record.value for record in consumer]

@@ -18,10 +18,11 @@ import pytest
 
 from quorumlog import AsyncClient, Node, QuorumlogError
 from quorumlog.cli.main import cli
-from quorumlog.errors import Corrupt, TableFull
+from quorumlog.errors import Corrupt, KeyMissing, TableFull
 from quorumlog.eventstore import NewEvent
 from quorumlog.groups import queue_state
 from quorumlog.log.segments.paths import segment_name
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, conditions, files, problems
@@ -31,6 +32,7 @@ from quorumlog.status import survey
 from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
 from support.certificates import Issuer, replace_certificate, settings_of
+from support.corrupt_nodes import overwrite
 from support.permissions import token_for, token_settings, turn_on
 from support.scrapes import get, node_in, scrape, scrape_until, three_nodes
 from support.small_disks import filled, mounted
@@ -442,16 +444,33 @@ async def test_a_damaged_only_copy(node, client):
     await expect(client, "Corruption", among=also)
 
 
-async def test_damage_in_an_only_copy_is_a_problem_until_it_is_deleted(node, client, monkeypatch):
+async def test_damage_in_an_only_copy_is_a_problem_until_it_is_deleted(tmp_path, monkeypatch):
     monkeypatch.setattr(conditions, "_risen", lambda *_: [])  # as after an hour
-    await client.alter_topic("t", segment_bytes=1 << 16)
-    await send(client, 4, 40_000)
-    node.host.report_damage(1, Corrupt(f"{node.host.path_of(1)}/{segment_name(1)}", 9, "a", "b"))
-    (problem,) = await expect(client, "Corruption")
-    assert problem.message == "a has found damaged records in t/0"
-    assert (await scrape(node))("damaged_only_copies") == 1
-    await client.delete_before("t", 0, 4)
-    await expect(client)
+    async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
+        await client.create_topic("t", segment_bytes=1 << 16)
+        await send(client, 4, 40_000)
+        path, at = f"{node.host.path_of(1)}/{segment_name(1)}", DATA_START + 20_000
+    overwrite(Path(path), at, b"damage")
+    async with node_in(tmp_path, name="a") as node, AsyncClient(node.address) as client:
+        await until(lambda: 1 in node.host.replicas)
+        node.host.report_damage(1, Corrupt(path, at, "a", "b"))
+        lost, problem = await expect(client, "BatchesDamaged", "Corruption")
+        assert lost.message.startswith("t/0 has no intact copy of the record")
+        assert problem.message == "a has found damaged records in t/0"
+        assert (await scrape(node))("damaged_only_copies") == 1
+        await client.delete_before("t", 0, 4)
+        await until(lambda: not node.host.repairs.damage(), 60)
+        await expect(client, among=["Corruption"])
+        assert (await scrape(node))("damaged_only_copies") == 0
+
+
+async def test_a_replica_that_cannot_be_read_for_another_reason(node, client):
+    await send(client)
+    error = KeyMissing(f"{node.host.path_of(1)}/{segment_name(1)} needs the key 7")
+    node.host.replicas[1].reads.report(error)
+    (problem,) = await expect(client, "ReplicasUnreadable")
+    assert problem.message.startswith("a could not read its replica of t/0 in the last 10 minutes")
+    assert problem.message.endswith("needs the key 7")
 
 
 @pytest.mark.slow
