@@ -18,8 +18,9 @@ CHECK_OBJECTS: Final = "cluster check-objects"
 
 _POLL_S: Final = 1.0
 
-_PAST: Final = re.compile(r"\bin the last (hour|\d+ minutes)")
-"""Such a problem ends by itself, whether its cause does or not. So it does not count."""
+_PAST: Final = re.compile(r"\bin the last (hour|\d+ minutes)|\bhas repaired (?!some of)")
+"""Such a problem ends by itself, whether its cause does or not. So it does not count. A repair that
+has given up records does."""
 _CHOSEN: Final = ("GroupLags", "TwoReplicas")
 """The scenario lets the group fall behind, and has topics with two replicas on purpose."""
 

@@ -27,6 +27,7 @@ FURTHER = (
     "1of3:machines:killed:1:missing",
     "2of3:node:killed:groups.journal/LAST.log:older",
     "2of3:node:killed:groups:missing",
+    "3of3:node:killed:groups/N/N.log:missing",
     "3of3:node:running:groups/N/hard-state:missing",
     "3of3:node:running:groups/0/LAST.log:older",
     "3of3:node:stopped:.:older",
