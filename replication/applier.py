@@ -202,9 +202,11 @@ class Applier:
         while True:
             try:
                 return await self._reads.run(read, Work.CATCH_UP)
-            except (Corrupt, Unavailable):
+            except (Corrupt, Unavailable) as error:
                 if (stand_in := self._reads.stand_in(index)) is not None:
                     return [stand_in]
+                if isinstance(error, Corrupt) and self._core.is_only_voter:
+                    raise  # no copy can turn up, and callers should get the way out
                 await asyncio.sleep(_DAMAGED_RETRY_S)
 
     def _apply_batches(self, batches: list[Batch], commit_index: Index) -> None:

@@ -65,9 +65,9 @@ def remove(path: Path, pattern: str) -> None:
         shutil.rmtree(each) if each.is_dir() else each.unlink()
 
 
-def flip(file: Path, byte_position: int) -> None:
+def flip(file: Path, byte_position: int, bits: int = 1) -> None:
     content = bytearray(file.read_bytes())
-    content[byte_position] ^= 1
+    content[byte_position] ^= bits
     file.write_bytes(content)
 
 
@@ -186,11 +186,17 @@ def test_the_command_that_a_closed_partition_names_repairs_it(path, name):
 def test_the_command_in_the_error_of_a_reader_repairs_the_partition(path):
     # In the header of a later batch than the first of its segment, which only a reader checks.
     file = segments(path)[0]
-    flip(file, file.read_bytes().index(b"<order 5>") - 50)
+    flip(file, file.read_bytes().index(b"<order 5>") - 50, 0b11)
     with connect(path) as client, pytest.raises(quorumlog.Corrupt) as raised:
         read(client)
     assert run_advice(str(raised.value)).code == 0
     check_works(path, [[5, 6]])
+
+
+def test_one_flipped_bit_of_a_header_needs_no_command(path):
+    file = segments(path)[0]
+    flip(file, file.read_bytes().index(b"<order 5>") - 50)
+    check_works(path, [])
 
 
 def test_the_path_of_a_missing_replica_can_be_repaired(path):
@@ -295,7 +301,7 @@ def test_an_encrypted_directory_needs_its_keys_for_a_batch_without_records(tmp_p
 
 
 def test_the_status_names_the_repair_of_damage_that_a_reader_has_found(path):
-    flip(segments(path)[1], segments(path)[1].read_bytes().index(b"<order 15>") - 30)
+    flip(segments(path)[1], segments(path)[1].read_bytes().index(b"<order 15>") - 30, 0b11)
     with connect(path) as client:
         with pytest.raises(quorumlog.QuorumlogError):
             read(client)
