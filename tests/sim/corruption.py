@@ -137,15 +137,19 @@ class Corruption:
 
     def _damage(self, node: SimNode, group: RaftGroupId) -> None:
         directory = directory_of(group)
-        harm = self._draw(_segments_of(node, group))
+        segments = _segments_of(node, group)
+        harm = self._draw(segments)
         if harm is None or not _is_at_rest(node.disk, harm):
             return
         segment = harm.segment
         touched = segment.within(harm.place)
-        is_committed = all(self._copies.is_committed(group, each.header) for each in touched)
+        # What the replica knows after a restart.
+        commit_floor = max(each.mark.commit_floor for each in segments if each.mark)
+        is_committed = segment.last_index_before(harm.place.stop) <= commit_floor
         if harm.kind == _BAD_PAGE and not is_committed:
             return  # after a truncation, an append to this page would be an error of the disk
-        # Without the terms of an uncommitted tail, Raft cannot find where two logs part.
+        # Without the terms of its tail, a replica can neither recognize a copy nor find where two
+        # logs part. It needs a leader that the others have elected.
         is_loss = harm.kind in (_SEGMENT_ZEROS, _DELETION) or (
             harm.kind == _ZEROS and not is_committed
         )

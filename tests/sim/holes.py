@@ -64,6 +64,11 @@ class StoredSegment:
             if at < place.stop and place.start < at + batch.size_bytes
         ]
 
+    def last_index_before(self, byte_position: int) -> int:
+        """No batch with a byte before this position has a higher index, even a damaged one."""
+        later = (batch.header.index for at, batch in self.batches.items() if at >= byte_position)
+        return next(later, self.mark.index + 1) - 1
+
     def decrypted(self, batches: Iterable[Batch], keys: KeyRing | None) -> list[Batch]:
         """Empty if the header, which tells the key, is damaged."""
         if self.header is None:

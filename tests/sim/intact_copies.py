@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from quorumlog.log.format.batch import Batch, BatchHeader
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.paths import name_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.holes import by_index, stored_segments
@@ -22,9 +22,6 @@ class IntactCopies:
     def __init__(self, nodes: Sequence[SimNode], checker: "Checker") -> None:
         self._nodes = nodes
         self._checker = checker
-
-    def is_committed(self, group: RaftGroupId, header: BatchHeader) -> bool:
-        return self._is_committed(group, (header.last_index, header.term))
 
     def survive(
         self, loser: SimNode | None, victim: SimNode, group: RaftGroupId, batches: Iterable[Batch]
