@@ -295,7 +295,10 @@ def _awaits_repair(states: ReplicaStates, partition: PartitionInfo) -> bool:
     if group not in states.damage:
         return False
     up = [node for node in partition.replicas if node in states.reports]
-    return 2 * sum(not states.is_closed(group, node) for node in up) > len(partition.replicas)
+    usable = [
+        node for node in up if node in states.damage[group] or not states.is_closed(group, node)
+    ]
+    return 2 * len(usable) > len(partition.replicas)
 
 
 def _warning(

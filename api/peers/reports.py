@@ -78,9 +78,9 @@ class ReportService:
 
     async def AcceptLoss(
         self, request: peer_pb2.AcceptLossRequest, caller: Caller
-    ) -> peer_pb2.AcceptLossReply:
+    ) -> peer_pb2.AcceptLossResponse:
         await accept_loss_here(self._host, request)
-        return peer_pb2.AcceptLossReply()
+        return peer_pb2.AcceptLossResponse()
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
         """Report the disk space and the traffic of this node's replicas. ``topic`` is the Raft

@@ -126,12 +126,13 @@ class Repairs:
             await self._menders[group].accept_loss(indexes, timeout_s)
 
     def needs_offline_repair(self, replica: Replica) -> bool:
-        """Whether ``replica`` is an only copy for which :meth:`accept_loss` is not the way out. A
-        node without a network forgets its damage with each program."""
+        """Whether ``replica`` is an only copy for which :meth:`accept_loss` is not the way out.
+        That needs an open replica. A node without a network forgets its damage with each program.
+        """
         host, mender = self.around.host, self._menders.get(replica.group)
         if host.peers_of(replica):
             return False
-        if host.is_alone or self.around.contents is None:
+        if host.is_alone or self.around.contents is None or replica.failure is not None:
             return True
         if not isinstance(replica.state_machine, RecordsInLog):
             return True

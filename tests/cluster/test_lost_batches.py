@@ -6,10 +6,11 @@ import re
 import urllib.request
 
 import pytest
+from confluent_kafka import Producer
 from kafka import KafkaConsumer, TopicPartition
 
 import quorumlog
-from examples.local_cluster import LocalCluster, NodeProcess, free_address
+from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
 from quorumlog import Client
 from quorumlog.errors import Corrupt, UnsafeChange, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
@@ -21,6 +22,7 @@ from support.corrupt_nodes import (
     follow,
     forget_batches,
     kill,
+    overwrite,
     place_of,
     problem_with,
     problems,
@@ -325,6 +327,78 @@ def test_conditional_appends_go_on_after_a_lost_record_of_their_key(single):
         accept(servers, "t")
         assert [each.version for each in client.read_key("t", "k")] == [0, 2, 3]
         client.append_keyed("t", [(b"k", b"next")], expected={b"k": 3})
+
+
+def test_a_group_reads_again_what_its_lost_commit_has_covered(single):
+    servers = [single.listen]
+    with Client(*servers) as client:
+        values = fill(client, "t")
+        with client.group_consumer("t", "readers", follow=False) as member:
+            assert [record.value for record in member] == values
+    [segment] = single.data.glob("groups/2/*.log")
+    forget_batches([single])
+    stored = segment.read_bytes()
+    overwrite(segment, stored.rindex(b"position/"), b"damage")
+    outcome = accept(servers, "quorumlog-group.readers")
+    assert "the committed offsets of group readers may go back" in outcome
+    follow(servers, outcome.splitlines()[-1])
+    with Client(*servers) as client, client.group_consumer("t", "readers", follow=False) as member:
+        assert [record.value for record in member] == values
+
+
+@pytest.mark.parametrize("is_applied", [True, False], ids=["applied", "not applied"])
+def test_aborted_records_stay_hidden_when_the_end_of_their_transaction_is_lost(
+    tmp_path, is_applied
+):
+    kafka = [free_address() for _ in range(3)]
+    places = [
+        Place(free_address(), free_address(), environment={"QUORUMLOG_KAFKA": each})
+        for each in kafka
+    ]
+    with LocalCluster(tmp_path, environment=NO_BACKGROUND, places=places) as cluster:
+        servers, nodes = cluster.servers, cluster.nodes
+        with Client(*servers) as client:
+            client.create_topic("t", replicas=3)
+            abort_a_transaction(kafka[0], "t")
+            with client.producer("t") as plain:
+                plain.send(b"later")
+        wait_for("the end", lambda: read_all(servers, "t") == [b"later"])
+        segments = [place_of(node, b"QLE\x01\x01" + bytes(11) + b"\x02") for node in nodes]
+        (forget_batches if is_applied else kill)(nodes)
+        for segment, at in segments:
+            overwrite(segment, at, b"lost")
+        start([] if is_applied else nodes)
+        assert "before offset 1: commands" in accept(servers, "t")
+        # If the end was not applied, the sweep aborts the transaction, which no coordinator knows.
+        assert wait_for("a record", lambda: read_all(servers, "t"), 200) == [b"later"]
+
+
+def abort_a_transaction(address, topic):
+    producer = Producer({"bootstrap.servers": address, "transactional.id": "writer"})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(topic, b"aborted")
+    producer.flush(30)
+    producer.abort_transaction(30)
+
+
+def test_a_single_replica_that_cannot_apply_a_command_is_repaired_offline(single):
+    servers = [single.listen]
+    with Client(*servers) as client:
+        values = fill(client, "t")
+        client.commit_checkpoint("t", "the-reader", {0: 7})
+    place_of(single, b"the-reader")
+    single.kill()
+    flip([single], b"the-reader")
+    start([single])
+    closed = problem_with(servers, "ReplicasClosed", "log repair")
+    assert not re.search("accept-loss|recover-partitions", succeed(servers, "cluster", "status"))
+    refused = follow(servers, "`quorumlog cluster accept-loss t 0`", "--yes", code=1)
+    assert "its replica is closed" in refused
+    assert single.terminate() == 0
+    follow([], closed.message)
+    start([single])
+    assert read_all(servers, "t") == values
 
 
 def test_a_directory_finds_the_lost_batch_again_for_the_command(tmp_path):

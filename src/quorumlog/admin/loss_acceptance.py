@@ -92,7 +92,7 @@ class LossAcceptance:
         """Give up the lost batches within the indexes ``confirmed``. Returns what is left."""
         plan, indexes = await self.plan(), union(confirmed)
         accepted = [each for each in plan.lost if covers(indexes, each.indexes)]
-        if not accepted:
+        if not (accepted and plan.order):
             return plan
         if plan.sets_loss_guard and not plan.topic.config.loss_guard:
             await self._set_loss_guard(plan.topic)
@@ -114,6 +114,8 @@ class LossAcceptance:
                 raise
             except QuorumlogError as error:
                 failures[node] = str(error)
+        # It waits for the election, because the replicas have been closed for their new files.
+        await self._broker.led_groups([plan.partition.group])
         return replace(await self.plan(), failures=failures)
 
     async def _set_loss_guard(self, topic: Topic) -> None:

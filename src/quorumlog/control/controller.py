@@ -38,7 +38,6 @@ from quorumlog.control.members.claim_check import ClaimCheck, is_address
 from quorumlog.control.members.metadata_voters import MetadataVoterReconciler
 from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.control.members.registration import RegistrationReconciler
-from quorumlog.control.metadata_rescue import MetadataRescue
 from quorumlog.control.placement.move_room import MoveRoom
 from quorumlog.control.placement.reassignment import ReassignmentReconciler
 from quorumlog.control.purge import PurgeReconciler
@@ -89,6 +88,7 @@ from quorumlog.tiering.uploads import UploadReconciler
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.control.metadata_rescue import MetadataRescue
     from quorumlog.control.partition_contents import PartitionContents
     from quorumlog.control.placement.balance import BalanceReconciler
     from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
@@ -403,10 +403,20 @@ class Controller:
             trim_draft=trim_draft,
             on_damage=partial(self._host.report_damage, METADATA_GROUP),
             saves_states=True,
-            prepare=MetadataRescue(self._host, self._proposer.propose).release_damage,
+            prepare=self._release_damaged_metadata,
             idleness=self._host.idleness,
         )
         self._host.space.on_low(self._trimming.wake)
+
+    async def _release_damaged_metadata(self, replica: Replica) -> None:
+        if self._host.has_repairs:  # so that a short script does not import the rescue
+            await self._metadata_rescue.release_damage(replica)
+
+    @cached_property
+    def _metadata_rescue(self) -> "MetadataRescue":
+        from quorumlog.control.metadata_rescue import MetadataRescue
+
+        return MetadataRescue(self._host, self._proposer.propose)
 
     def _create_partition_duties(self) -> None:
         """The reconcilers for the groups that this node leads."""

@@ -24,8 +24,6 @@ class MetadataRescue:
 
     async def release_damage(self, replica: Replica) -> None:
         """Repeat this until the damage is gone. Raises as a proposal does."""
-        if not self._host.has_repairs:
-            return
         damage = self._host.repairs.damage().get(METADATA_GROUP, ())
         next_index = max((each.indexes.stop for each in damage), default=0)
         if not 0 < next_index <= replica.applied_index + 1:

@@ -38,6 +38,7 @@ import quorumlog.cleaning.producer_memory
 import quorumlog.client.consuming.offset_lists
 import quorumlog.client.routing.kept_streams
 import quorumlog.control.leaders.drain
+import quorumlog.control.metadata_rescue
 import quorumlog.control.partition_contents
 import quorumlog.control.placement.balance
 import quorumlog.control.placement.growth

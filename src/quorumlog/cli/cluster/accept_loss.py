@@ -138,8 +138,8 @@ def _consequences(topic: str, plan: "AcceptLossResponse") -> Iterator[str]:
     if not contents <= {"records", "transaction", "raft"}:
         yield (
             "unless the leader has applied a lost command, it is undone: a checkpoint or a fencing "
-            "token goes back, and a Kafka transaction stays open, or ends as its producer's next "
-            "one. Deleted records and streams may return: delete them again"
+            "token goes back, and a Kafka transaction is aborted here, even if it was committed. "
+            "Deleted records and streams may return: delete them again"
         )
     if plan.sets_loss_guard:
         yield (
@@ -191,7 +191,7 @@ def _outcome_lines(result: _Result) -> Iterator[str]:
         places = ", ".join(map(_place, left.lost)) or "see above"
         advice = left.offline_advice or "Run the command again, or see `quorumlog cluster status`"
         yield f"corruption remains in {name} ({places}). {advice}"
-    if left is not None and plan.sets_loss_guard:
+    if left is not None and plan.sets_loss_guard and not (left.lost and left.offline_advice):
         command = command_line("quorumlog topic alter {} --loss-guard off", result.topic)
         yield f"when you have dealt with the consequences, run `{command}`"
 

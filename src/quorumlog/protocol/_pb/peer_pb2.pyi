@@ -507,7 +507,7 @@ class AcceptLossRequest(_message.Message):
     has_commands: bool
     def __init__(self, node_id: _Optional[str] = ..., group: _Optional[int] = ..., ranges: _Optional[_Iterable[_Union[AcceptLossRequest.Range, _Mapping]]] = ..., has_commands: bool = ...) -> None: ...
 
-class AcceptLossReply(_message.Message):
+class AcceptLossResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
