@@ -18,6 +18,7 @@ class Act(Enum):
     EMPTY = r"\bwith an empty (data )?directory|\b[Rr]eplace (the node|it) with a new one"
     STORE_EMPTY_OBJECT = r"such as (\S+)\. .*\bstore an empty object with this name"
     JOIN_ANEW = r"`mkdir (\S+) && mv (\S+)/\* \1`, start the node with `--join (\S+)`"
+    REMOVE_FILES = r"\brun `rm (?:-r )?(?:-- )?(\S+)`"
     GIVE_UP = r"\bstop (\S+) permanently"
     RESTORE = r"\b[Rr]estore [\w ]*\bbackup"
 

@@ -4,6 +4,7 @@ import asyncio
 import re
 from collections.abc import Callable
 from itertools import chain, takewhile
+from pathlib import PurePosixPath
 from typing import Final
 
 from sim.history import Violation
@@ -164,6 +165,8 @@ class Operator:
         office, site = self._office, self._office.site
         named = re.search(act.value, source.text)
         host = source.host
+        if act is Act.REMOVE_FILES:
+            return await self._remove(named[1])
         if act is Act.GIVE_UP:
             host = next((each for each in site.hosts if each.name == named[1]), None)
         worker = re.search(r"/(workers/\d+)\b", source.text)
@@ -194,6 +197,19 @@ class Operator:
                 await replace_cluster(office, owed.ledger, f"--backup={backup}")
                 self._printed.clear()
         return True
+
+    async def _remove(self, pattern: str) -> bool:
+        """Remove what a pattern of the shell matches. Returns whether it has matched anything."""
+        for host in self._office.site.hosts:
+            directory = Directory(host.disk, host.data_dir)
+            paths = await directory.read() if pattern.startswith(f"{host.data_dir}/") else ()
+            if found := [it for it in paths if PurePosixPath(host.data_dir, it).match(pattern)]:
+                self._echo(f"$ rm {pattern}")
+                self._office.counts["plain acts: remove_files"] += 1
+                for path in found:
+                    await directory.replace(path, {})
+                return True
+        return False
 
     async def _stop(self, host: Host | None) -> bool:
         """Returns whether the node has been running."""
