@@ -33,6 +33,7 @@ from quorumlog.replication.catch_up.replica_removal import (
 )
 from quorumlog.replication.catch_up.resync import (
     HARD_STATE_NAME,
+    ResyncMarker,
     check_hard_state,
     check_not_lost,
     finish_replacement,
@@ -41,6 +42,7 @@ from quorumlog.replication.catch_up.resync import (
     read_marker,
     related_directories,
     start_resync,
+    write_marker,
 )
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList, groups_in
@@ -202,7 +204,9 @@ class GroupFiles:
         directory = self.path_of(group)
         if not self._disk.exists(directory) or self._owner_of(group).is_copy():
             return []
-        return restore_segments(self._disk, directory, keys)
+        marker = ResyncMarker(self._clock.wall_ms(), 0, "the end of its last segment was cut off")
+        lose_end = partial(write_marker, self._disk, directory, marker)
+        return restore_segments(self._disk, directory, keys, lose_end)
 
     def may_have_lost_group(self, group: RaftGroupId) -> bool:
         """Whether this node has no data of ``group``, but a list that was lost may have contained

@@ -1,17 +1,18 @@
-"""The changes of a repair that need a closed log: a new file for a segment, and a new header.
+"""The changes of a repair that need a closed log: a new file for a segment, or its first pages.
 
 Each of them is atomic. Everything blocks.
 """
 
 import errno
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from threading import Event
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, decode_header
+from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, MAGIC, decode_header
 from quorumlog.log.holes.finding import Hole, with_one_bit_flipped
 from quorumlog.log.inspection.damage import ORIGIN, Point
 from quorumlog.log.inspection.examined import point_at
@@ -98,24 +99,60 @@ def _copy(reader: SafeReader, target: CompactedFile, begin: int, end: int) -> No
             raise OSError(errno.EIO, "too much of the segment cannot be read")
 
 
-def restore_segments(disk: Disk, directory: str, keys: "KeyRing | None") -> list[str]:
-    """Write the destroyed headers of segments again, and create the missing segments as one hole
-    each, as far as the other files tell what they were. Returns their paths. Raises OSError."""
+def restore_segments(
+    disk: Disk, directory: str, keys: "KeyRing | None", lose_end: Callable[[], None]
+) -> list[str]:
+    """Give segments their destroyed first pages and their length again, and create the missing
+    ones, as far as the other files tell what they were. Lost batches become holes. Returns the
+    paths. Raises OSError.
+
+    Args:
+        lose_end: called before a change that hides that the log may have been longer.
+    """
     names = disk.list_directory(directory)
     firsts = first_indexes_of(names)
     indexed = {first for name in names if (first := first_index_of_index(name)) is not None}
-    restored = []
+    paths = {first: f"{directory}/{segment_name(first)}" for first in sorted({*firsts, *indexed})}
+    restored = set()
     for first in firsts:
-        path = f"{directory}/{segment_name(first)}"
-        if not _has_header(disk, path) and (header := former_header(disk, path, first)):
-            with closing(disk.open(path)) as file:
-                file.write_at(0, [header.encode().ljust(MARKS_START, b"\0")])
-                file.sync()
-            restored.append(path)
-    for first in sorted(indexed.difference(firsts)):
-        if (pages := missing_segment(disk, directory, first)) is not None:
-            restored.append(_create(disk, directory, *pages, keys))
-    return restored
+        path = paths[first]
+        if _header_of(disk, path) is None and (header := former_header(disk, path, first)):
+            _write_pages(disk, path, header, None)
+            restored.add(path)
+    for first, path in paths.items():
+        if (pages := former_pages(disk, directory, first)) is not None:
+            if disk.exists(path) and (_header_of(disk, path) or _is_plain(disk, path)):
+                _write_pages(disk, path, *pages)
+            else:
+                _create(disk, directory, *pages, keys)  # without its salt, no batch can be read
+            restored.add(path)
+    for first in firsts:
+        if _extend(disk, paths[first], lose_end if first == firsts[-1] else None):
+            restored.add(paths[first])
+    return sorted(restored)
+
+
+def _write_pages(disk: Disk, path: str, header: SegmentHeader, mark: Mark | None) -> None:
+    with closing(disk.open(path)) as file:
+        if mark is not None:
+            file.write_at(MARKS_START, [bytes(DATA_START - MARKS_START)])
+            MarkPages().store(file, mark)
+        file.write_at(0, [header.encode().ljust(MARKS_START, b"\0")])
+        file.sync()
+
+
+def _extend(disk: Disk, path: str, lose_end: Callable[[], None] | None) -> bool:
+    """Append zeros to a segment that ends before its mark. ``lose_end``: it is the last one."""
+    mark = _mark_of(disk, path)
+    with closing(disk.open(path)) as file:
+        if mark is None or not mark.byte_position > file.size_bytes():
+            return False
+        # After a power failure, the mark may be from before the last synced write.
+        if lose_end is not None and not mark.is_closed:
+            lose_end()
+        file.allocate(mark.byte_position)
+        file.sync()
+    return True
 
 
 def former_header(disk: Disk, path: str, first_index: Index) -> SegmentHeader | None:
@@ -134,7 +171,7 @@ def former_header(disk: Disk, path: str, first_index: Index) -> SegmentHeader | 
         first = decode_header(head)
     except ProtocolError:
         return None
-    if begin is None or mark is None or not _is_plain(disk, path, mark):
+    if begin is None or mark is None or not _is_plain(disk, path):
         return None
     if (first.index, first.base_offset) != (begin.index, begin.offset):
         return None
@@ -144,31 +181,43 @@ def former_header(disk: Disk, path: str, first_index: Index) -> SegmentHeader | 
     return _header_at(begin, seal.created_ms, seal.generation)
 
 
-def _is_plain(disk: Disk, path: str, mark: Mark) -> bool:
-    """Whether a segment is not encrypted, as its first batch with a body shows."""
-    with closing(disk.open_readonly(path)) as file, suppress(ProtocolError):
-        for byte_position in range(DATA_START, mark.byte_position, HEADER_SIZE):
-            header = decode_header(file.read_at(byte_position, HEADER_SIZE))
-            if header.body_length:
-                return not header.flags & ENCRYPTED
-        return True
-    return False
+def _is_plain(disk: Disk, path: str) -> bool:
+    """Whether a segment has intact headers, and the first with a body is not encrypted."""
+    has_headers = False
+    with closing(disk.open_readonly(path)) as file:
+        reader = SafeReader(file, lambda size_bytes: None)
+        for start in range(DATA_START, file.size_bytes(), _COPY_BYTES):
+            chunk = bytes(reader.read_at(start, _COPY_BYTES + HEADER_SIZE))
+            for found in re.finditer(re.escape(MAGIC.to_bytes(4, "little")), chunk):
+                with suppress(ProtocolError):
+                    header = decode_header(chunk, found.start())
+                    if header.body_length:
+                        return not header.flags & ENCRYPTED
+                    has_headers = True
+    return has_headers
 
 
-def missing_segment(disk: Disk, directory: str, first: Index) -> tuple[SegmentHeader, Mark] | None:
-    """Header and mark of a segment whose file is gone, according to its index file and its
-    neighbours. None: they do not tell. The log may be open. Raises OSError."""
+def former_pages(disk: Disk, directory: str, first: Index) -> tuple[SegmentHeader, Mark] | None:
+    """Header and mark of a sealed segment that has lost one of them or its file, according to its
+    index file and its neighbours. None: it has both, or they do not tell. The log may be open.
+    Raises OSError."""
     path = f"{directory}/{segment_name(first)}"
-    seal, begin = _seal_of(disk, path, first), _point_before(disk, directory, first)
-    # How far a segment was compacted is lost with it, and a copy could bring records back.
-    if disk.exists(path) or seal is None or begin is None or seal.generation:
+    header = _header_of(disk, path)
+    if header is not None and _mark_of(disk, path) is not None:
         return None
+    seal = _seal_of(disk, path, first)
+    # How far a segment was compacted is lost with its mark, and a copy could bring records back.
+    if seal is None or seal.generation or (header is not None and header.generation):
+        return None
+    if header is None:
+        if (begin := _point_before(disk, directory, first)) is None:
+            return None
+        header = _header_at(begin, seal.created_ms, 0)
     last_index = Index(seal.last_index)
     next_path = f"{directory}/{segment_name(last_index + 1)}"
-    if not (disk.exists(next_path) and _has_header(disk, next_path)):
+    if (after := _header_of(disk, next_path)) is None:
         return None
-    after, next_mark = read_header(disk, next_path), _mark_of(disk, next_path)
-    if next_mark is None:
+    if (next_mark := _mark_of(disk, next_path)) is None:
         return None
     mark = Mark(
         last_index,
@@ -179,13 +228,13 @@ def missing_segment(disk: Disk, directory: str, first: Index) -> tuple[SegmentHe
         min(next_mark.commit_floor, last_index),
         min(next_mark.start_offset, after.base_offset),
     )
-    return _header_at(begin, seal.created_ms, 0), mark
+    return header, mark
 
 
 def _create(
     disk: Disk, directory: str, header: SegmentHeader, mark: Mark, keys: "KeyRing | None"
-) -> str:
-    """Create a segment with zeros for its batches, and return its path."""
+) -> None:
+    """Create a segment with zeros for its batches."""
     draft, path = (
         f"{directory}/{name(header.first_index)}" for name in (remade_name, segment_name)
     )
@@ -198,7 +247,6 @@ def _create(
         file.sync()
     disk.rename(draft, path)
     disk.sync_directory(directory)
-    return path
 
 
 def _point_before(disk: Disk, directory: str, first_index: Index) -> Point | None:
@@ -217,14 +265,14 @@ def _header_at(begin: Point, created_ms: int, generation: int) -> SegmentHeader:
     )
 
 
-def _has_header(disk: Disk, path: str) -> bool:
+def _header_of(disk: Disk, path: str) -> SegmentHeader | None:
+    """None: it is destroyed, or the file is missing."""
     try:
-        read_header(disk, path)
+        return read_header(disk, path) if disk.exists(path) else None
     except (Corrupt, OSError) as error:
         if not is_damage(error):
             raise
-        return False
-    return True
+        return None
 
 
 def _mark_of(disk: Disk, path: str) -> Mark | None:

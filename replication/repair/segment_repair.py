@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.format.batch import HEADER_SIZE, Kind
-from quorumlog.log.holes.closed import former_header, missing_segment
+from quorumlog.log.holes.closed import former_header, former_pages
 from quorumlog.log.holes.filling import Filling, Part
 from quorumlog.log.holes.finding import Hole, find_holes
 from quorumlog.log.holes.patcher import Changing, WrittenSegment
@@ -71,7 +71,7 @@ class Outcome:
         beyond_repair: the segment is missing, foreign or without a header. Or a later leader has
             replaced batches in or after a hole whose terms are unknown. Or the replica has to apply
             batches that the others have deleted, so it needs their state.
-        is_restorable: it is missing, but can be created again as one hole.
+        is_restorable: the other files tell what it was, so it can be restored with holes.
     """
 
     found: list[range] = field(default_factory=list)
@@ -142,7 +142,7 @@ class SegmentRepair:
             outcome.found.append(indexes)
             outcome.damage.append(Damage(self._path, _WHOLE_FILE, indexes, offsets, Outlook.LOST))
             find = partial(
-                missing_segment, self._around.disk, parent_of(self._path), segment.first_index
+                former_pages, self._around.disk, parent_of(self._path), segment.first_index
             )
             outcome.beyond_repair, outcome.is_restorable = error, bool(await self._read(find))
             return outcome

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from contextlib import closing
 from dataclasses import replace
 from random import Random
 
@@ -410,6 +411,61 @@ async def test_each_replica_loses_another_segment(down):
     for host in cluster.hosts.values():
         host.file_watch.start()
     await asyncio.sleep(10)
+    await cluster.assert_healed()
+    await cluster.close()
+
+
+def cut(disk, path, size_bytes):
+    with closing(disk.open(path)) as file:
+        file.truncate(size_bytes)
+        file.sync()
+
+
+ACCIDENTS = {
+    "cut in a batch": lambda disk, path: cut(disk, path, DATA_START + 1000),
+    "cut before the batches": lambda disk, path: cut(disk, path, DATA_START),
+    "cut in the marks": lambda disk, path: cut(disk, path, PAGE + 10),
+    "emptied": lambda disk, path: cut(disk, path, 0),
+    "no marks": lambda disk, path: disk.zero(path, PAGE, 2 * PAGE),
+    "no first pages": lambda disk, path: disk.zero(path, 0, DATA_START + 500),
+    "only zeros": lambda disk, path: disk.zero(path, 0, len(disk.content(path))),
+}
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize("down", ["", "stop", "kill"])
+@pytest.mark.parametrize("accident", ACCIDENTS)
+@simulated
+async def test_each_replica_loses_a_part_of_another_sealed_segment(accident, down, is_encrypted):
+    cluster, _, _ = await cluster_with(segment_bytes=4096, keys=keys() if is_encrypted else None)
+    if down:
+        await cluster.stop() if down == "stop" else cluster.kill()
+    for number, node in zip((0, 2, -2), cluster.nodes, strict=True):
+        ACCIDENTS[accident](cluster.disks[node], cluster.segments(node)[number])
+        if down:
+            await cluster.open_node(node)
+    await cluster.assert_readable()
+    await cluster.assert_healed()
+    await cluster.close()
+
+
+@pytest.mark.parametrize("down", ["stop", "kill"])
+@simulated
+async def test_a_cut_active_segment_costs_the_vote_only_after_a_crash(down):
+    cluster, _, others = await cluster_with(segment_bytes=1 << 20)
+    await cluster.stop() if down == "stop" else cluster.kill()
+    damaged = others if down == "stop" else others[:1]
+    for node in damaged:
+        cut(cluster.disks[node], cluster.segments(node)[-1], DATA_START + 5000)
+        await cluster.open_node(node)
+        assert cluster.replica(node).core.recovering == (down == "kill")
+    # The others have lost a batch that only these have.
+    for node in set(cluster.nodes) - set(damaged):
+        cluster.flip(node, cluster.record_places(node)[3])
+    for node in sorted(set(cluster.nodes) - set(damaged)):
+        await cluster.open_node(node)
+    await cluster.assert_readable()
+    await until(lambda: not any(cluster.replica(node).core.recovering for node in damaged))
     await cluster.assert_healed()
     await cluster.close()
 
