@@ -9,12 +9,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Corrupt, StorageError, UnusableDirectory
+from quorumlog.errors import Corrupt, ForeignLog, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.memory.tail_budget import NODE_BYTES, TailBudget
 from quorumlog.log.opening.install import commit_install
+from quorumlog.log.opening.recovery import stored_end
 from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.segments.disk_errors import Unreadable
 from quorumlog.log.segments.mark import Mark
@@ -207,6 +208,31 @@ class GroupFiles:
         marker = ResyncMarker(self._clock.wall_ms(), 0, "the end of its last segment was cut off")
         lose_end = partial(write_marker, self._disk, directory, marker)
         return restore_segments(self._disk, directory, keys, lose_end)
+
+    def known_end(self, group: RaftGroupId, error: Corrupt) -> tuple[Term, Index] | None:
+        """An upper bound for all that a replica has acknowledged, whose open has failed with
+        ``error``. None: the files do not tell, or may be of another time or replica."""
+        disk, directory = self._disk, self.path_of(group)
+        is_mixed = isinstance(error, IncompleteLog) and disk.exists(error.file)
+        if is_mixed or isinstance(error, ForeignLog) or self.journal.shows_loss(group):
+            return None
+        try:
+            check_hard_state(disk, directory)
+            last = stored_end(disk, directory)
+            if self._owner_of(group).is_copy():
+                return None
+            ends = [(last.term, last.last_index)]
+            if is_recovering(disk, directory):
+                marker = read_marker(disk, directory)
+                if marker is None or marker.former_end is None:
+                    return None
+                ends.append(marker.former_end)
+        except (StorageError, OSError):
+            return None
+        journaled = [each.header for each in self.journal.kept_batches(group)]
+        if journaled and journaled[0].index > last.next_index:
+            return None
+        return max(ends + [(each.term, each.last_index) for each in journaled])
 
     def may_have_lost_group(self, group: RaftGroupId) -> bool:
         """Whether this node has no data of ``group``, but a list that was lost may have contained

@@ -660,12 +660,14 @@ class GroupHost:
         if self._closed:
             raise Closed("this node is closing")
         start_resync = partial(self._files.start_resync, group, error.damage)
-        if closed is not None:
-            is_outdated = closed.log.loss is not None
-            start_resync = partial(
-                start_resync, is_outdated=is_outdated, former_end=_end_of(closed)
-            )
-        quarantined = await self.executor.run(start_resync)
+        if closed is None:
+            end = await self.executor.run(partial(self._files.known_end, group, error))
+        else:
+            end = _end_of(closed)
+        is_outdated = closed is not None and closed.log.loss is not None
+        quarantined = await self.executor.run(
+            partial(start_resync, is_outdated=is_outdated, former_end=end)
+        )
         if quarantined is None:
             _log.error("missing_log_replaced", group=group, error=error.damage)
         else:

@@ -114,18 +114,25 @@ def find_holes(patcher: Patcher, written: WrittenSegment, places: set[int] | Non
     return holes
 
 
-def index_around_holes(
-    file: File, header: SegmentHeader, mark: Mark, interval_bytes: int
-) -> SparseIndex:
-    """The sparse index of a damaged segment, up to its mark."""
-    reader, index = _reader_of(file), SparseIndex(interval_bytes)
+def contents_before_mark(file: File, header: SegmentHeader, mark: Mark) -> Contents:
+    """Check a whole segment, as far as that is possible without its key."""
+    reader = _reader_of(file)
     begin = Point(
         header.first_index, header.base_offset, header.prev_term, header.prev_timestamp_ms
     )
     bound = Point(Index(mark.index + 1), mark.next_offset, mark.term, mark.timestamp_ms)
     found = survey.survey(reader, DATA_START, begin, mark.byte_position, bound, lambda *_: None)
     holes = [each for hole in found.holes for each in _split(reader, hole, bound)]
-    parts: list[survey.Run | Hole] = [*found.runs, *holes]
+    return Contents(holes, found.runs)
+
+
+def index_around_holes(
+    file: File, header: SegmentHeader, mark: Mark, interval_bytes: int
+) -> SparseIndex:
+    """The sparse index of a damaged segment, up to its mark."""
+    reader, index = _reader_of(file), SparseIndex(interval_bytes)
+    found = contents_before_mark(file, header, mark)
+    parts: list[survey.Run | Hole] = [*found.runs, *found.holes]
     for part in sorted(parts, key=lambda part: (part.byte_position, part.end)):
         if isinstance(part, survey.Run):
             _add_run(index, reader, part)

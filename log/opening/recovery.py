@@ -13,6 +13,7 @@ before the next segment was created.
 """
 
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -173,6 +174,32 @@ def recover(
             f"{directory} cannot be used: {error.strerror or error}; it must be a directory that "
             "this user can write to"
         ) from error
+
+
+def stored_end(disk: Disk, directory: str) -> BatchHeader:
+    """The last batch of a log whose other segments may be damaged or missing. It only reads.
+
+    Raises:
+        Corrupt, OSError: the files do not tell.
+    """
+    names = disk.list_directory(directory)
+    if not (firsts := first_indexes_of(names)):
+        raise Corrupt(directory, 0, "a segment", "none")
+    check_no_lone_index(disk, directory, names, firsts[-1])
+    path = f"{directory}/{segment_name(firsts[-1])}"
+    with closing(disk.open_readonly(path)) as file:
+        header, mark = _load_header(file, path, firsts[-1]), MarkPages().load(file)
+        if mark is None or mark.byte_position > max(file.size_bytes(), DATA_START):
+            raise Corrupt(path, MARKS_START, "a mark within the file", f"{mark}")
+        _check_mark(mark, header, path)
+        last = header_at_mark(mark)
+        for _, found in Scan(file, mark.byte_position, last):
+            last = found
+    check_own_index(disk, path, firsts[-1], last.last_index)
+    check_compacted(path, mark, last.next_offset)
+    if LIST_NAME in names:
+        check_reach(directory, load_list(disk, directory), last.last_index)
+    return last
 
 
 def _check_complete(

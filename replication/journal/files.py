@@ -9,19 +9,20 @@ flush, are kept in the same way. That can last until an operator helps. So kept 
 Batches that are later than a log and do not continue it show that the log has lost batches, unless
 a later leader has replaced them. The replay then fails, as the open of a damaged log does.
 
-A journal that is damaged, missing or outdated is *lost*. Any replica may then lack batches that it
-has acknowledged. So each one gets the marker of :mod:`quorumlog.replication.catch_up.resync`: it
-keeps its log, but has no full vote until it has caught up.
+Single flipped bits are corrected. A journal that is otherwise damaged, missing or outdated is
+*lost*. Any replica may then lack batches that it has acknowledged. So each one gets the marker of
+:mod:`quorumlog.replication.catch_up.resync`: it keeps its log and what is readable of the rest,
+but has no full vote until it has caught up.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
+from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation, StorageError
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.hard_state import read_hard_state
@@ -123,6 +124,7 @@ class JournalFiles:
         self._anchor: Anchor | None = None
         """The anchor on disk. None: there is no valid one."""
         self._kept: dict[RaftGroupId, _Kept] = {}
+        self._salvaged: dict[RaftGroupId, list[Batch]] | None = None
         self._with_entries: set[RaftGroupId] = set()
         """The groups that may have entries in the journal which are not void."""
 
@@ -168,6 +170,10 @@ class JournalFiles:
         kept = self._kept.get(group)
         return kept is not None and kept.shows_loss
 
+    def kept_batches(self, group: RaftGroupId) -> Sequence[Batch]:
+        """The batches of a closed ``group`` that its segments may lack."""
+        return self._kept[group].batches if group in self._kept else ()
+
     def kept_groups(self) -> list[RaftGroupId]:
         """The closed or fenced groups that need the journal. Any thread may call this."""
         return sorted(self._kept.copy())
@@ -208,7 +214,8 @@ class JournalFiles:
             try:
                 self._load()
             except Corrupt as error:
-                self._give_up(error)
+                if not self._load_corrected():
+                    self._give_up(error)
             self._is_loaded = True
 
     def prepare(self) -> None:
@@ -239,9 +246,9 @@ class JournalFiles:
             # A log that has used the journal has a batch on disk. So this is another one.
             self.forget(group)  # first, or a rewrite could follow the entries that are void
             self._make_void(group)
-        elif kept is not None:
+        else:
             batches = continuation(
-                kept.batches,
+                self._salvaged_batches(group) if kept is None else kept.batches,
                 next_index=log.next_index,
                 end_offset=log.end_offset,
                 last_term=log.last_term,
@@ -411,6 +418,31 @@ class JournalFiles:
         # Last. The event loop deletes what no group needs as soon as it sees a journal.
         self.log, self._anchor = log, contents.anchor
         _log.info("journal_found", path=self._paths.journal, groups=len(contents.batches))
+
+    def _load_corrected(self) -> bool:
+        """Whether the journal had only single flipped bits. Its entries verify the correction."""
+        from quorumlog.log.holes.flipped_bits import correct_flipped_bits  # only after damage
+
+        path = self._paths.journal
+        with suppress(Corrupt):
+            if self._disk.exists(path) and (bits := correct_flipped_bits(self._disk, path)):
+                self._load()
+                _log.warning("journal_corrected", path=path, bits=bits)
+                return True
+        return False
+
+    def _salvaged_batches(self, group: RaftGroupId) -> Sequence[Batch]:
+        """What a lost journal still has of ``group``. So a later recovery loses less."""
+        if marker_of_loss(self._disk, self._directory_of(group)) is None:
+            return ()
+        from quorumlog.replication.journal.salvage import readable_batches  # only after damage
+
+        with self._lock:
+            if self._salvaged is None:
+                self._salvaged = {}
+                with suppress(StorageError, OSError):
+                    self._salvaged = readable_batches(self._disk, [self._paths.damaged], self.keys)
+            return self._salvaged.pop(group, ())
 
     def _open_log(self) -> Log:
         space = self._disk.space(self._paths.groups)

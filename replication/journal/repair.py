@@ -11,17 +11,16 @@ repeated after a crash:
 A replica with peers still votes only after it has caught up. An only copy opens again.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from quorumlog.errors import Corrupt, LogLocked, ProtocolError, StorageError, UnusableDirectory
+from quorumlog.errors import Corrupt, LogLocked, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.inspection.damage import Flaw, Span
-from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.inspection.find_logs import locks_of
 from quorumlog.log.inspection.journal_check import examine_journal
 from quorumlog.log.inspection.log_report import LogReport
@@ -29,7 +28,7 @@ from quorumlog.log.inspection.repair import RepairReport
 from quorumlog.log.inspection.repair_actions import AcceptLoss, Action
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.journal.beside_node import is_in_data_directory, is_running
-from quorumlog.log.journal.entries import Entry, continuation, entries_of
+from quorumlog.log.journal.entries import continuation
 from quorumlog.log.log import Log
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.paths import first_indexes_of
@@ -37,6 +36,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.resync import MARKER_NAME
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.files import LOSS_ACCEPTED, JournalFiles, marker_of_loss
+from quorumlog.replication.journal.salvage import readable_batches
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
@@ -176,20 +176,7 @@ class JournalRepair:
     def _readable_batches(self) -> Mapping[RaftGroupId, list[Batch]]:
         """The batches of the journal that was set aside, and of the one in its usual place. That
         one is not set aside yet, or the operator has put it back."""
-        batches: dict[RaftGroupId, list[Batch]] = {}
-        for journal in (self._paths.damaged, self._paths.journal):
-            for entry in self._readable_entries(journal):
-                batches.setdefault(entry.group, []).append(entry.batch)
-        return batches
-
-    def _readable_entries(self, journal: str) -> Iterator[Entry]:
-        """The entries in the intact writes of ``journal``, also in those after the damage."""
-        with suppress(UnusableDirectory):  # the journal is missing
-            for item in dump(self._disk, journal, ring=self._keys):
-                found = item.plain if isinstance(item, DumpedBatch) else None
-                if found is not None and found.header.kind is Kind.COMMAND:
-                    with suppress(ProtocolError):
-                        yield from entries_of(found.body)
+        return readable_batches(self._disk, (self._paths.damaged, self._paths.journal), self._keys)
 
     def _directory_of(self, group: RaftGroupId) -> str:
         return f"{self._paths.groups}/{group}"

@@ -141,7 +141,7 @@ def key_files(keys: KeyRing | None) -> KeyFiles | None:
 def damage_write_of(disk: SimDisk, value: bytes) -> None:
     """Damage the write with this record of partition 0, which comes before that of partition 1."""
     path = f"{JOURNAL.journal}/{1:020}.log"
-    disk.flip_bit(path, disk.content(path).index(value), 0)
+    disk.zero(path, disk.content(path).index(value), len(value))
 
 
 any_crash = pytest.mark.parametrize(

@@ -116,7 +116,8 @@ def test_no_batch_is_deleted_before_the_replica_has_it_whenever_the_power_fails(
         await filled(cluster, "n1", "n2", "n3")
         await destroy(cluster, "n3")
         sizes, rng = set(), Random(1)
-        while found := quarantined(cluster, "n3"):
+        (found,) = quarantined(cluster, "n3")
+        while segments_in(cluster["n3"].disk, found):
             await asyncio.sleep(rng.uniform(1.0, 2.5))
             await cluster.lose("n3")
             disk = cluster["n3"].disk
@@ -124,8 +125,9 @@ def test_no_batch_is_deleted_before_the_replica_has_it_whenever_the_power_fails(
             if disk.exists(journal := JournalPaths(DATA_DIRECTORY).journal):
                 content += content_of(disk, journal)
             assert all(value in content for value in VALUES)
-            sizes.add(len(segments_in(disk, found[0])))
+            sizes.add(len(segments_in(disk, found)))
             cluster.restart(cluster["n3"])
+        await until_cleared(cluster, "n3")
         assert len(sizes) > 3
 
     LostMajority(3, settings=SLOW, limit_s=300).run(scenario)
@@ -241,7 +243,7 @@ def test_a_corrupt_journal_is_deleted_when_the_replicas_have_recovered():
                 await asyncio.gather(*(producer.send(value, partition=it) for it in range(4)))
         await cluster.lose("n3")
         disk, paths = cluster["n3"].disk, JournalPaths(DATA_DIRECTORY)
-        disk.flip_bit(segments_in(disk, paths.journal)[-1], DATA_START + 100, 1)
+        disk.zero(segments_in(disk, paths.journal)[-1], DATA_START + 64, 100)
         cluster.restart(cluster["n3"])
         while not disk.exists(paths.damaged):
             await asyncio.sleep(0.001)

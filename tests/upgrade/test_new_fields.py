@@ -35,12 +35,17 @@ _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery 
 _NO_BODY_CHECK = "Earlier releases never check the bodies of a fetch."
 
 HARMLESS = {
+    "quorumlog.peer.v1.CopiesRequest.committed_from": "The reply confirms no quarantined batch.",
     "quorumlog.v1.ConsumeRequest.skip_body_check": _NO_BODY_CHECK,
     "quorumlog.v1.FetchRequest.skip_body_check": _NO_BODY_CHECK,
     "quorumlog.v1.MetadataRequest.min_partitions": "The client asks a majority of the nodes.",
     "quorumlog.v1.JoinGroupRequest.stop": _USES_ATTEMPTS,
     "quorumlog.v1.JoinGroupRequest.Failure.retry_later": _USES_ATTEMPTS,
     "quorumlog.v1.JoinGroupRequest.Join.partition_window": "The member's window still applies.",
+    "quorumlog.v1.PartitionRecovery.quarantined_directory": _OF_THE_PLAN,
+    "quorumlog.v1.PartitionRecovery.missing_offsets": _OF_THE_PLAN,
+    "quorumlog.v1.PartitionRecovery.first_missing": _OF_THE_PLAN,
+    "quorumlog.v1.PartitionRecovery.unused_directories": _OF_THE_PLAN,
     "quorumlog.v1.PartitionRecovery.sets_loss_guard": _OF_THE_PLAN,
     "quorumlog.v1.AppendKeyedRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,

@@ -318,6 +318,7 @@ async def lose_journal(node: Node, how: str) -> None:
     node.crash()
     if how == "flipped":
         disk.flip_bit(FIRST_SEGMENT, DATA_START + 200, 0)
+        disk.flip_bit(FIRST_SEGMENT, DATA_START + 200, 1)  # one would be corrected
     elif how == "emptied":
         disk.remove(FIRST_SEGMENT)
     else:
@@ -352,6 +353,43 @@ async def test_replicas_that_lost_their_journal_keep_their_logs_but_do_not_vote(
     for node in (leader, victim, behind):
         node.check_complete()
     assert victim.disk.list_directory(PATHS.groups)[:2] == ["1", "2"]
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@simulated
+async def test_one_flipped_bit_anywhere_in_a_journal_loses_nothing(is_encrypted):
+    for position in (40, DATA_START + 20, *range(DATA_START + 64, DATA_START + 400, 37)):
+        node = Node(groups=2)
+        node.log_config = LogConfig(keys=RING if is_encrypted else None)
+        await node.start()
+        for _ in range(3):
+            await node.write_together()
+        node.crash()
+        node.disk.flip_bit(FIRST_SEGMENT, position, position % 8)
+        await node.start()
+        assert not node.disk.exists(PATHS.damaged)
+        node.check_complete()
+        await node.stop()
+
+
+@simulated
+async def test_replicas_keep_the_batches_before_the_damage_of_their_journal():
+    nodes = leader, victim, _ = await three_nodes(groups=2)
+    for _ in range(3):
+        await leader.write_together()
+    await asyncio.sleep(0.02)
+    ends = {group: each.log.last_index for group, each in victim.host.replicas.items()}
+    intact_bytes = victim.disk.content(FIRST_SEGMENT).rindex(b"QLB") + 200
+    for _ in range(3):
+        await leader.write_together()
+    await asyncio.sleep(0.02)
+    for node in nodes:
+        node.crash(power=False)
+    victim.disk.zero(FIRST_SEGMENT, intact_bytes + 100, 50)
+    await victim.start()
+    for group, replica in victim.host.replicas.items():
+        assert replica.core.recovering
+        assert replica.log.last_index >= ends[group]
 
 
 @simulated

@@ -508,6 +508,47 @@ async def test_a_replica_that_has_given_up_its_log_votes_by_its_end_also_after_a
     await cluster.close()
 
 
+def lose_segment(disk, paths):
+    disk.remove(paths[1])
+    disk.remove(index_path_of(paths[1]))
+
+
+@pytest.mark.parametrize("down", ["stop", "kill"])
+@simulated
+async def test_two_logs_that_cannot_be_opened_elect_the_third(down):
+    cluster, leader, others = await cluster_with(segment_bytes=4096)
+    log = cluster.replica(leader).log
+    end = log.last_term, log.last_index
+    await cluster.stop() if down == "stop" else cluster.kill()
+    for node in others:
+        lose_segment(cluster.disks[node], cluster.segments(node))
+        await cluster.open_node(node)
+        assert cluster.replica(node).core.former_end == end
+    await cluster.open_node(leader)
+    await cluster.write(b"with one intact replica of three")
+    await cluster.assert_readable()
+    await cluster.close()
+
+
+@pytest.mark.parametrize("loss", ["last segment", "marks", "hard state", "end after a crash"])
+@simulated
+async def test_a_log_that_cannot_be_opened_does_not_guess_its_end(loss):
+    cluster, _, (node, _) = await cluster_with(segment_bytes=4096)
+    cluster.kill() if "crash" in loss else await cluster.stop()
+    disk, paths = cluster.disks[node], cluster.segments(node)
+    lose_segment(disk, paths)
+    {
+        "last segment": lambda: disk.remove(paths[-1]),
+        "marks": lambda: disk.zero(paths[-1], PAGE, 2 * PAGE),
+        "hard state": lambda: disk.remove(f"{DIRECTORY}/hard-state"),
+        "end after a crash": lambda: cut(disk, paths[-1], DATA_START + 10),
+    }[loss]()
+    await cluster.open_node(node)
+    core = cluster.replica(node).core
+    assert (core.recovering, core.former_end) == (True, None)
+    await cluster.close()
+
+
 @simulated
 async def test_a_quarantined_log_supplies_the_only_copy_of_a_batch():
     cluster, leader, (node, other) = await cluster_with()
