@@ -12,5 +12,9 @@ LAST_RESORT: Final = "--last-resort"
 
 def repair_command(directory: str, keys: "KeyRing | None", *flags: str) -> str:
     """The command in backticks. It names the file of ``keys``, if they came from one."""
-    key_flags = () if keys is None or not keys.path else ("--keys", keys.path)
-    return f"`{shell_words(('quorumlog', 'log', 'repair', directory, *key_flags, *flags))}`"
+    words = ("quorumlog", "log", "repair", directory, *key_flags(keys), *flags)
+    return f"`{shell_words(words)}`"
+
+
+def key_flags(keys: "KeyRing | None") -> tuple[str, ...]:
+    return () if keys is None or not keys.path else ("--keys", keys.path)

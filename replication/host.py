@@ -18,7 +18,7 @@ from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanP
 from quorumlog.replication.catch_up.generations import Generation, is_left_behind
 from quorumlog.replication.catch_up.messages import is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer, CommitTimer
-from quorumlog.replication.catch_up.resync import ONLY_COPY, only_copy_advice
+from quorumlog.replication.catch_up.resync import ONLY_COPY, OUTDATED, only_copy_advice
 from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.clock_exchange import ClockExchange
 from quorumlog.replication.clocks import CLOCK_GROUP, ClockTrust, ClusterTime
@@ -518,6 +518,7 @@ class GroupHost:
             from quorumlog.replication.repair.surroundings import Surroundings
 
             exchange = Exchange(
+                node_id=self.node_id,
                 replicas=self.replicas,
                 disk=self._disk,
                 reads=self.reads,
@@ -646,8 +647,7 @@ class GroupHost:
         group = replica.group
 
         async def quarantine() -> None:
-            reason = "it was an older copy, from when it was the only voter"
-            start_resync = partial(self._files.start_resync, group, reason, is_outdated=True)
+            start_resync = partial(self._files.start_resync, group, OUTDATED, is_outdated=True)
             path = await self.executor.run(start_resync)
             _log.error("outdated_log_set_aside", group=group, path=path)
             raise Closed("it opens again with a new state machine, at the next start")

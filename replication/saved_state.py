@@ -19,7 +19,7 @@ from typing import Any, Final
 from quorumlog.errors import InvariantViolation, ProtocolError, StorageError
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, size_of
 from quorumlog.log.log import Log
-from quorumlog.log.segments.disk_errors import is_full
+from quorumlog.log.segments.disk_errors import is_full, without_advice
 from quorumlog.log.segments.segment import placeholder_header
 from quorumlog.log.state_snapshot import (
     FoundSnapshot,
@@ -299,7 +299,7 @@ async def restore_state(
     while True:
         found = await executor.run(partial(_find, disk, directory, log, at_most_index))
         for error in found.damage:
-            _log.warning("state_snapshot_refused", group=group, error=str(error))
+            _log.warning("state_snapshot_refused", group=group, error=without_advice(error))
         snapshot = found.snapshot
         if snapshot is None:
             return None

@@ -134,8 +134,7 @@ def restore_segments(
 
 def _write_pages(disk: Disk, path: str, header: SegmentHeader, mark: Mark | None) -> None:
     with closing(disk.open(path)) as file:
-        if mark is not None:
-            file.write_at(MARKS_START, [bytes(DATA_START - MARKS_START)])
+        if mark is not None and _mark_of(disk, path) is None:
             MarkPages().store(file, mark)
         file.write_at(0, [header.encode().ljust(MARKS_START, b"\0")])
         file.sync()
@@ -202,22 +201,21 @@ def former_pages(disk: Disk, directory: str, first: Index) -> tuple[SegmentHeade
     index file and its neighbours. None: it has both, or they do not tell. The log may be open.
     Raises OSError."""
     path = f"{directory}/{segment_name(first)}"
-    header = _header_of(disk, path)
-    if header is not None and _mark_of(disk, path) is not None:
-        return None
-    seal = _seal_of(disk, path, first)
-    # How far a segment was compacted is lost with its mark, and a copy could bring records back.
-    if seal is None or seal.generation or (header is not None and header.generation):
+    header, mark = _header_of(disk, path), _mark_of(disk, path) if disk.exists(path) else None
+    if (header is not None and mark is not None) or (seal := _seal_of(disk, path, first)) is None:
         return None
     if header is None:
         if (begin := _point_before(disk, directory, first)) is None:
             return None
-        header = _header_at(begin, seal.created_ms, 0)
+        header = _header_at(begin, seal.created_ms, seal.generation)
     last_index = Index(seal.last_index)
     next_path = f"{directory}/{segment_name(last_index + 1)}"
     if (after := _header_of(disk, next_path)) is None:
         return None
-    if (next_mark := _mark_of(disk, next_path)) is None:
+    if mark is not None:
+        return (header, mark) if mark.index == last_index else None
+    # How far a segment was compacted is lost with its mark, and a copy could bring records back.
+    if seal.generation or header.generation or (next_mark := _mark_of(disk, next_path)) is None:
         return None
     mark = Mark(
         last_index,

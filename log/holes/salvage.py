@@ -9,17 +9,15 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, decode_batches
-from quorumlog.log.holes.finding import Hole, examine_stretch
-from quorumlog.log.holes.patcher import Changing, Stretch
+from quorumlog.log.holes.finding import Hole, contents_before_mark, examine_stretch
+from quorumlog.log.holes.patcher import Changing
 from quorumlog.log.inspection.survey import Run
 from quorumlog.log.log import Log
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.log.segments.scan import walk_headers
-from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import read_header
-from quorumlog.log.segments.sparse_index import Entry
 from quorumlog.ports import Disk, File
 from quorumlog.types import Buffer
 
@@ -72,36 +70,35 @@ def salvage(log: Log, index: int) -> Salvaged:
     )
 
 
-def stored_batch(disk: Disk, directory: str, keys: "KeyRing | None", index: int) -> Batch | None:
-    """The batch ``index`` of a log that is not open, and may lack any files. It examines a whole
-    segment. Raises StorageError, OSError."""
+def stored_batches(
+    disk: Disk, directory: str, keys: "KeyRing | None", index: int, max_bytes: int
+) -> tuple[list[Batch], int]:
+    """Consecutive batches from ``index`` on of a log that is not open, and may lack any files, and
+    how far they are compacted. It examines a whole segment. Raises StorageError, OSError."""
     firsts = [each for each in first_indexes_of(disk.list_directory(directory)) if each <= index]
     if not firsts:
-        return None
+        return [], 0
     path = f"{directory}/{segment_name(firsts[-1])}"
     header = read_header(disk, path)
     with closing(disk.open_readonly(path)) as file:
         mark = MarkPages().load(file)
         if mark is None or mark.index < index:
-            return None
+            return [], 0
         cipher = SegmentCipher.open(keys, header, path)
-        first = Entry(
-            header.first_index,
-            DATA_START,
-            header.base_offset,
-            header.prev_timestamp_ms,
-            header.prev_term,
-        )
-        behind = Entry(
-            mark.index + 1, mark.byte_position, mark.next_offset, mark.timestamp_ms, mark.term
-        )
-        for run in examine_stretch(file, cipher, Stretch(first, behind)).runs:
+        for run in contents_before_mark(file, header, mark).runs:
             if run.begin.index <= index < run.after.index:
-                *_, (at, found) = walk_headers(
-                    file, path, run.byte_position, run.begin.index, index, _WALK_BYTES
-                )
-                return _read(file, cipher, at, found.size_bytes)[0]
-    return None
+                begin = end = 0
+                last_index = run.after.index - 1
+                for at, found in walk_headers(
+                    file, path, run.byte_position, run.begin.index, last_index, _WALK_BYTES
+                ):
+                    if found.index <= index:
+                        begin = at
+                    elif at + found.size_bytes - begin > max_bytes:
+                        break
+                    end = at + found.size_bytes
+                return _read(file, cipher, begin, end - begin), mark.cleaned_to
+    return [], 0
 
 
 def _batches_of(file: File, cipher: SegmentCipher | None, run: Run, index: int) -> list[Batch]:

@@ -68,3 +68,8 @@ class IgnoredOSErrors:
 
 class SyncFailed(Exception):
     """An fdatasync or directory fsync failed, so the contents of the disk are unknown."""
+
+
+def without_advice(error: Exception) -> str:
+    """The text of ``error`` for a replica, whose peers may repair what a lone log cannot."""
+    return error.damage if isinstance(error, Corrupt) else str(error)

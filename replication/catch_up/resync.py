@@ -60,6 +60,9 @@ ONLY_COPY: Final = "This is the only copy"
 REPAIR_BEGUN: Final = "a repair that gives up the end of the log was interrupted"
 """The reason in the marker while ``quorumlog log repair`` changes such a log."""
 
+OUTDATED: Final = "it was an older copy, from when it was the only voter"
+"""The reason in the marker after :mod:`~quorumlog.replication.catch_up.outdated`."""
+
 _BEGUN_SUFFIX: Final = ".begun"
 _MAX_REASON_BYTES: Final = 1000
 _MAGIC = b"QLR\x01"

@@ -27,12 +27,12 @@ from quorumlog.replication.quarantine import segments
 from quorumlog.replication.quarantine.folders import Folder, Listing, Source, list_folder
 from quorumlog.replication.quarantine.groups import Groups
 from quorumlog.replication.quarantine.lineage import (
+    OF_THE_GROUP,
     Lineage,
     find_lineage,
     save_lineage,
 )
 from quorumlog.replication.quarantine.segments import Contents, Place
-from quorumlog.replication.quarantine.splice import OF_THE_GROUP
 from quorumlog.replication.quarantine.verdict import Committed, Rules, Verdict, can_judge, judge
 from quorumlog.replication.quarantine.witness import committed_in
 from quorumlog.runtime.cancellation import finish

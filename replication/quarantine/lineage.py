@@ -44,6 +44,10 @@ class Lineage(Enum):
     """Another replica, or a program."""
 
 
+OF_THE_GROUP: Final = (Lineage.MEMBER, Lineage.FIRST_MEMBER)
+"""The directories that may continue a log."""
+
+
 def saved_lineage(disk: Disk, directory: str) -> Lineage | None:
     """None: no batch of the directory was deleted or moved yet."""
     try:

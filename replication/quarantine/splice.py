@@ -23,7 +23,13 @@ from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.generations import first_index_in
 from quorumlog.replication.catch_up.resync import MARKER_NAME
 from quorumlog.replication.quarantine.folders import Folder, Source, list_folder
-from quorumlog.replication.quarantine.lineage import ANY_INDEX, Lineage, find_lineage, save_lineage
+from quorumlog.replication.quarantine.lineage import (
+    ANY_INDEX,
+    OF_THE_GROUP,
+    Lineage,
+    find_lineage,
+    save_lineage,
+)
 from quorumlog.replication.quarantine.segments import (
     Contents,
     Place,
@@ -38,9 +44,6 @@ from quorumlog.types import NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
-
-OF_THE_GROUP: Final = (Lineage.MEMBER, Lineage.FIRST_MEMBER)
-"""The directories that may continue a log."""
 
 _FLUSH_BYTES: Final = 4 * 1024 * 1024
 

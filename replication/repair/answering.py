@@ -3,20 +3,22 @@
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import Final
 
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.format.batch import join_batches
 from quorumlog.log.holes.patcher import Changing
-from quorumlog.log.holes.salvage import salvage, stored_batch
+from quorumlog.log.holes.salvage import salvage, stored_batches
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import Unreadable
+from quorumlog.log.segments.paths import QUARANTINE_INFIX
 from quorumlog.ports import Disk
-from quorumlog.replication.catch_up.resync import quarantined_directories
+from quorumlog.replication.catch_up.resync import OUTDATED, quarantined_directories, read_marker
+from quorumlog.replication.quarantine.folders import Folder, Source
+from quorumlog.replication.quarantine.lineage import OF_THE_GROUP, find_lineage
 from quorumlog.replication.repair.messages import CopyAnswer, CopyQuestion, Match
-
-if TYPE_CHECKING:
-    from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_ANSWER_BYTES: Final = 1024 * 1024
 """An answer has at least one batch, and otherwise at most this size."""
@@ -71,14 +73,37 @@ def check_batches(
 
 
 def read_quarantined(
-    disk: Disk, directory: str, keys: "KeyRing | None", question: CopyQuestion
+    disk: Disk, log: Log, group: RaftGroupId, node_id: NodeId, question: CopyQuestion
 ) -> CopyAnswer | None:
-    """The first requested batch from a quarantined copy of the log in ``directory``. Blocks."""
-    for kept in reversed(quarantined_directories(disk, directory)):
+    """The first requested batches from a quarantined copy of ``log``, which resyncs. Blocks."""
+    for kept in reversed(quarantined_directories(disk, log.directory)):
         with suppress(StorageError, Changing, OSError):
-            if (batch := stored_batch(disk, kept, keys, question.first_index)) is not None:
-                return CopyAnswer(question.nonce, Match.QUARANTINED, batches=join_batches([batch]))
+            read = partial(stored_batches, disk, kept, log.keys)
+            batches, cleaned_to = read(
+                question.first_index, min(question.max_bytes, MAX_ANSWER_BYTES)
+            )
+            batches = [each for each in batches if each.header.index <= question.through_index]
+            if not batches:
+                continue
+            match = Match.QUARANTINED
+            if _was_member(disk, log, Folder(kept, Source.REPLICA, group), node_id):
+                anchor, _ = read(question.anchor_index, 0)
+                is_same = bool(anchor) and anchor[0].header.term == question.anchor_term
+                match = Match.SAME if is_same else Match.UNKNOWN
+            return CopyAnswer(
+                question.nonce, match, cleaned_to=cleaned_to, batches=join_batches(batches)
+            )
     return None
+
+
+def _was_member(disk: Disk, log: Log, folder: Folder, node_id: NodeId) -> bool:
+    """Whether equal terms mean equal batches in ``folder``. They do not in a foreign log, or in one
+    that was put back and has led its term again."""
+    marker = read_marker(disk, log.directory)
+    if marker is None or marker.reason == OUTDATED:
+        return False
+    is_last = folder.path == f"{log.directory}{QUARANTINE_INFIX}{marker.number}"
+    return is_last and find_lineage(disk, folder, node_id, log.keys) in OF_THE_GROUP
 
 
 def _match_of(log: Log, question: CopyQuestion) -> Match:

@@ -51,6 +51,7 @@ class Exchange:
     def __init__(
         self,
         *,
+        node_id: NodeId,
         replicas: Mapping[RaftGroupId, Replica],
         disk: Disk,
         reads: DiskReads,
@@ -58,6 +59,7 @@ class Exchange:
         rng: random.Random,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
     ) -> None:
+        self._node_id = node_id
         self._replicas = replicas
         self._disk = disk
         self._reads = reads
@@ -160,9 +162,10 @@ class Exchange:
             )
             answer = await self._when_settled(read)
             if question.max_bytes and not answer.batches and replica.core.recovering:
-                find = partial(read_quarantined, self._disk, log.directory, log.keys, question)
-                kept = await self._reads.in_thread(find, Work.CATCH_UP)
-                answer = kept or answer
+                group, node_id = replica.group, self._node_id
+                find = partial(read_quarantined, self._disk, log, group, node_id, question)
+                if (kept := await self._reads.in_thread(find, Work.CATCH_UP)) is not None:
+                    return kept  # what the replica knows of its new log does not hold for it
         except StorageError as error:
             damage.append(error)
             return None

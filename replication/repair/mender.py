@@ -19,7 +19,7 @@ from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.holes.closed import rewrite_segment
 from quorumlog.log.holes.filling import without_records
 from quorumlog.log.holes.patcher import Changing
-from quorumlog.log.segments.disk_errors import Unreadable
+from quorumlog.log.segments.disk_errors import Unreadable, without_advice
 from quorumlog.replication.repair.damage import Damage, Outlook, Repair, covers, joined
 from quorumlog.replication.repair.gathering import Gatherer
 from quorumlog.replication.repair.leadership import DamagedLeadership
@@ -414,7 +414,7 @@ class Mender:
             leadership.hand_over()
 
     def _note_unreadable(self, error: Exception) -> None:
-        text = error.damage if isinstance(error, Corrupt) else str(error)
+        text = without_advice(error)
         if text != self.unreadable:
             _log.error("replica_unreadable", group=self._group, error=text)
         self._unreadable = self._loop.time(), text
@@ -454,5 +454,5 @@ def _closed() -> NotLeader:
 
 
 def _slow(error: StorageError) -> Unavailable:
-    text = error.damage if isinstance(error, Corrupt) else str(error)
-    return Unavailable(f"this node is repairing its replica of the partition: {text}")
+    what = without_advice(error)
+    return Unavailable(f"this node is repairing its replica of the partition: {what}")

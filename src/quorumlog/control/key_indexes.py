@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore, RowBudget
-from quorumlog.log.segments.disk_errors import lacks_space
+from quorumlog.log.segments.disk_errors import lacks_space, without_advice
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
@@ -226,7 +226,7 @@ class KeyIndexReconciler:
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
             if str(self._failures.get(group)) != str(error):
-                _log.warning("key_index_not_opened", group=group, error=str(error))
+                _log.warning("key_index_not_opened", group=group, error=without_advice(error))
             self._failures[group] = error
             return
         self._failures.pop(group, None)

@@ -426,6 +426,7 @@ ACCIDENTS = {
     "cut before the batches": lambda disk, path: cut(disk, path, DATA_START),
     "cut in the marks": lambda disk, path: cut(disk, path, PAGE + 10),
     "emptied": lambda disk, path: cut(disk, path, 0),
+    "no header": lambda disk, path: disk.zero(path, 0, PAGE),
     "no marks": lambda disk, path: disk.zero(path, PAGE, 2 * PAGE),
     "no first pages": lambda disk, path: disk.zero(path, 0, DATA_START + 500),
     "only zeros": lambda disk, path: disk.zero(path, 0, len(disk.content(path))),
@@ -549,13 +550,19 @@ async def test_a_log_that_cannot_be_opened_does_not_guess_its_end(loss):
     await cluster.close()
 
 
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize("how", ["flip", "zero"])
 @simulated
-async def test_a_quarantined_log_supplies_the_only_copy_of_a_batch():
-    cluster, leader, (node, other) = await cluster_with()
+async def test_a_quarantined_log_supplies_the_only_copy_of_a_batch(how, is_encrypted):
+    cluster, leader, (node, other) = await cluster_with(keys=keys() if is_encrypted else None)
     await cluster.stop(node)
     cluster.disks[node].zero(cluster.segments(node)[-1], 0, DATA_START)
     for each in (leader, other):
-        cluster.flip(each, cluster.record_places(each)[5])
+        places = cluster.record_places(each)
+        if how == "flip":
+            cluster.flip(each, places[5])
+        else:
+            cluster.destroy(each, places[5], places[9])
     await cluster.open_node(node)
     assert cluster.replica(node).core.recovering
     await cluster.settle()

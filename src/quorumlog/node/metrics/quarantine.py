@@ -1,20 +1,26 @@
 """Describes the quarantined files that a node cannot delete by itself, with the way out."""
 
+from typing import TYPE_CHECKING
+
 from quorumlog.control.controller import Controller
+from quorumlog.log.repair_command import key_flags
 from quorumlog.log.segments.paths import QUARANTINE_INFIX, SEGMENT_SUFFIX
 from quorumlog.metadata.state import MetadataState
-from quorumlog.quoting import command_line, shell_word
+from quorumlog.quoting import command_line, shell_word, shell_words
 from quorumlog.replication.quarantine.folders import Source
 from quorumlog.replication.quarantine.reconciler import Remains
 from quorumlog.types import METADATA_GROUP, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 
 def kept_files(controller: Controller) -> list[tuple[str, str]]:
     """A description and an action for each folder, the largest first."""
     kept = [each for each in controller.quarantine.remains if each.reason]
     kept.sort(key=lambda each: -each.size_bytes)
-    is_encrypted = controller.replica.log.keys is not None if kept else False
-    return [(_what(each, controller.metadata), _action(each, is_encrypted)) for each in kept]
+    keys = controller.replica.log.keys if kept else None
+    return [(_what(each, controller.metadata), _action(each, keys)) for each in kept]
 
 
 def _what(remains: Remains, metadata: MetadataState) -> str:
@@ -34,7 +40,7 @@ def _owner(group: RaftGroupId | None, metadata: MetadataState) -> str:
     return f" of {metadata.topic_of(partition.group).name}/{partition.partition}"
 
 
-def _action(remains: Remains, is_encrypted: bool) -> str:
+def _action(remains: Remains, keys: "KeyRing | None") -> str:
     path, source = remains.folder.path, remains.folder.source
     if source is Source.SEGMENTS:
         # The directory is that of the replica.
@@ -46,6 +52,5 @@ def _action(remains: Remains, is_encrypted: bool) -> str:
         delete = f"rm {shell_word(path)}/*"
     if source is Source.JOURNAL or not remains.has_segments:
         return f"On its machine, copy them if you need them, and run `{delete}`."
-    dump = command_line("quorumlog log dump {} --records", path)
-    keys = " and --keys" if is_encrypted else ""
-    return f"On its machine, save what you need with `{dump}`{keys}, and run `{delete}`."
+    dump = shell_words(("quorumlog", "log", "dump", path, "--records", *key_flags(keys)))
+    return f"On its machine, save what you need with `{dump}`, and run `{delete}`."
