@@ -197,7 +197,9 @@ class GroupFiles:
         settled_at = removed_at(self._disk, directory)
         return OpenedFiles(log, hard_state_file, hard_state, recovering, settled_at, former_end)
 
-    def restore_segments(self, group: RaftGroupId, keys: "KeyRing | None") -> list[str]:
+    def restore_segments(
+        self, group: RaftGroupId, keys: "KeyRing | None", may_be_compacted: bool
+    ) -> list[str]:
         """See :func:`quorumlog.log.holes.closed.restore_segments`. Not for a copied directory."""
         from quorumlog.log.holes.closed import restore_segments  # only after damage
 
@@ -207,7 +209,9 @@ class GroupFiles:
             return []
         marker = ResyncMarker(self._clock.wall_ms(), 0, "the end of its last segment was cut off")
         lose_end = partial(write_marker, self._disk, directory, marker)
-        return restore_segments(self._disk, directory, keys, lose_end)
+        return restore_segments(
+            self._disk, directory, keys, lose_end, may_be_compacted=may_be_compacted
+        )
 
     def known_end(self, group: RaftGroupId, error: Corrupt) -> tuple[Term, Index] | None:
         """An upper bound for all that a replica has acknowledged, whose open has failed with

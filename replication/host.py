@@ -215,6 +215,8 @@ class GroupHost:
         pacer = CatchUpPacer(self._config.catch_up_bytes_s, clock.monotonic_s)
         self._pacer, self._rng, self._send = pacer, rng, transport.send
         self._repairs: Repairs | None = None
+        self.may_be_compacted: Callable[[RaftGroupId], bool] = lambda group: True
+        """The owner sets it if it knows better. Lost segments of such a log cost a resync."""
         self.log_contents: Callable[[], Contents | None] = lambda: None
         """The owner sets it if its groups are partitions."""
         self.clean_points = CleanPoints(
@@ -574,6 +576,20 @@ class GroupHost:
             nodes.update(spec.members.all_nodes)
         return sorted(nodes - {self.node_id})
 
+    async def replace_damaged_state(self, group: RaftGroupId) -> StorageError | None:
+        """Save the state of ``group`` again if its newest snapshot is damaged. Returns the damage.
+        A log whose start is deleted does not open without a snapshot."""
+        replica = self.replicas.get(group)
+        if replica is None or replica.pending_state is not None:
+            return None
+        damage = await replica.trimmer.find_damaged_state()
+        if damage is None or not replica.takes_part:
+            return None
+        self.count_corruption()
+        _log.warning("state_snapshot_replaced", group=group, error=str(damage))
+        await replica.trimmer.save_state()
+        return damage
+
     def count_corruption(self) -> None:
         self.counts.corruptions += 1
 
@@ -596,8 +612,9 @@ class GroupHost:
 
     async def _restore(self, group: RaftGroupId, keys: "KeyRing | None") -> list[str]:
         """Restore the segments of a closed log as far as its files tell. Returns their paths."""
+        restore = partial(self._files.restore_segments, group, keys, self.may_be_compacted(group))
         try:
-            paths = await self.executor.run(partial(self._files.restore_segments, group, keys))
+            paths = await self.executor.run(restore)
         except (StorageError, OSError) as error:
             _log.warning("segments_not_restored", group=group, error=str(error))
             return []

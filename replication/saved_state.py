@@ -188,6 +188,19 @@ class StateSaver:
         self.save_soon(failed)
         await self.wait_for_save()
 
+    async def find_damage(self) -> StorageError | None:
+        """What is wrong with the newest saved state. After that, the next save is not skipped."""
+        await self.wait_for_save()
+        taken = self._taken
+        found = await self._executor.run(
+            partial(load_newest, self._disk, self._directory, _NO_BOUND)
+        )
+        # A save meanwhile may have removed the file.
+        if not found.damage or self._taken is not taken or self.last is None:
+            return None
+        self._taken = None
+        return found.damage[0]
+
     def find_older_index(self) -> Index:
         """The index of the second newest saved state; 0 without two valid ones. Blocks.
 

@@ -105,6 +105,10 @@ class Trimmer:
         """Save the applied state. Returns when that has succeeded or failed."""
         await self._saver.save_now(self._failed)
 
+    async def find_damaged_state(self) -> StorageError | None:
+        """See :meth:`StateSaver.find_damage`."""
+        return await self._saver.find_damage()
+
     def roll(self) -> None:
         """Seal the last segment if it is not empty, with a flush soon after."""
         if self._log.roll():

@@ -5,7 +5,7 @@ Each of them is atomic. Everything blocks.
 
 import errno
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from threading import Event
@@ -100,7 +100,12 @@ def _copy(reader: SafeReader, target: CompactedFile, begin: int, end: int) -> No
 
 
 def restore_segments(
-    disk: Disk, directory: str, keys: "KeyRing | None", lose_end: Callable[[], None]
+    disk: Disk,
+    directory: str,
+    keys: "KeyRing | None",
+    lose_end: Callable[[], None],
+    *,
+    may_be_compacted: bool,
 ) -> list[str]:
     """Give segments their destroyed first pages and their length again, and create the missing
     ones, as far as the other files tell what they were. Lost batches become holes. Returns the
@@ -112,7 +117,8 @@ def restore_segments(
     names = disk.list_directory(directory)
     firsts = first_indexes_of(names)
     indexed = {first for name in names if (first := first_index_of_index(name)) is not None}
-    paths = {first: f"{directory}/{segment_name(first)}" for first in sorted({*firsts, *indexed})}
+    known = sorted({*firsts, *indexed, *_firsts_of_gaps(disk, directory, firsts)})
+    paths = {first: f"{directory}/{segment_name(first)}" for first in known}
     restored = set()
     for first in firsts:
         path = paths[first]
@@ -120,7 +126,7 @@ def restore_segments(
             _write_pages(disk, path, header, None)
             restored.add(path)
     for first, path in paths.items():
-        if (pages := former_pages(disk, directory, first)) is not None:
+        if pages := former_pages(disk, directory, first, may_be_compacted=may_be_compacted):
             if disk.exists(path) and (_header_of(disk, path) or _is_plain(disk, path)):
                 _write_pages(disk, path, *pages)
             else:
@@ -130,6 +136,20 @@ def restore_segments(
         if _extend(disk, paths[first], lose_end if first == firsts[-1] else None):
             restored.add(paths[first])
     return sorted(restored)
+
+
+def _firsts_of_gaps(disk: Disk, directory: str, firsts: Sequence[Index]) -> Iterator[Index]:
+    """Where segments are missing before or between those with ``firsts``."""
+    paths = [f"{directory}/{segment_name(first)}" for first in firsts]
+    if paths and (header := _header_of(disk, paths[0])) and header.base_offset:
+        mark = _mark_of(disk, paths[-1])
+        if mark is not None and mark.start_offset == 0:
+            yield ORIGIN.index
+    for path, following in zip(paths, firsts[1:], strict=False):
+        mark = _mark_of(disk, path)
+        # After an interrupted truncation, batches follow the mark.
+        if mark and mark.index + 1 < following and _size_of(disk, path) == mark.byte_position:
+            yield Index(mark.index + 1)
 
 
 def _write_pages(disk: Disk, path: str, header: SegmentHeader, mark: Mark | None) -> None:
@@ -196,30 +216,43 @@ def _is_plain(disk: Disk, path: str) -> bool:
     return has_headers
 
 
-def former_pages(disk: Disk, directory: str, first: Index) -> tuple[SegmentHeader, Mark] | None:
+def former_pages(
+    disk: Disk, directory: str, first: Index, *, may_be_compacted: bool
+) -> tuple[SegmentHeader, Mark] | None:
     """Header and mark of a sealed segment that has lost one of them or its file, according to its
-    index file and its neighbours. None: it has both, or they do not tell. The log may be open.
-    Raises OSError."""
+    index file and its neighbours. Consecutive missing segments become one. None: it has both, or
+    they do not tell. The log may be open. Raises OSError."""
     path = f"{directory}/{segment_name(first)}"
     header, mark = _header_of(disk, path), _mark_of(disk, path) if disk.exists(path) else None
-    if (header is not None and mark is not None) or (seal := _seal_of(disk, path, first)) is None:
+    following = [each for each in first_indexes_of(disk.list_directory(directory)) if each > first]
+    if (header is not None and mark is not None) or not following:
+        return None
+    next_path = f"{directory}/{segment_name(following[0])}"
+    after, last_index = _header_of(disk, next_path), Index(following[0] - 1)
+    seal = _seal_of(disk, path, first)
+    if seal is not None and seal.last_index != last_index:
+        seal = None
+    # How far a segment was compacted is lost with its mark, and a copy could bring records back.
+    is_rewritten = seal is None or seal.generation or (header is not None and header.generation)
+    if after is None or (mark is None and may_be_compacted and is_rewritten):
         return None
     if header is None:
         if (begin := _point_before(disk, directory, first)) is None:
             return None
-        header = _header_at(begin, seal.created_ms, seal.generation)
-    last_index = Index(seal.last_index)
-    next_path = f"{directory}/{segment_name(last_index + 1)}"
-    if (after := _header_of(disk, next_path)) is None:
-        return None
+        # The segment before may be an older copy, whose end a later leader has replaced.
+        if seal is None and begin != ORIGIN and begin.term != after.prev_term:
+            return None
+        created_ms = after.prev_timestamp_ms if seal is None else seal.created_ms
+        header = _header_at(begin, created_ms, 0 if seal is None else seal.generation)
     if mark is not None:
         return (header, mark) if mark.index == last_index else None
-    # How far a segment was compacted is lost with its mark, and a copy could bring records back.
-    if seal.generation or header.generation or (next_mark := _mark_of(disk, next_path)) is None:
+    if (next_mark := _mark_of(disk, next_path)) is None:
         return None
+    # A hole of the wrong size only costs a new file.
+    end = max(_size_of(disk, path) if disk.exists(path) else 0, DATA_START + HEADER_SIZE)
     mark = Mark(
         last_index,
-        seal.end,
+        end if seal is None else seal.end,
         after.base_offset,
         after.prev_term,
         after.prev_timestamp_ms,
@@ -284,3 +317,8 @@ def _seal_of(disk: Disk, path: str, first_index: Index) -> Seal | None:
         if seal is not None and seal.first_index == first_index:
             return seal
     return None
+
+
+def _size_of(disk: Disk, path: str) -> int:
+    with closing(disk.open_readonly(path)) as file:
+        return file.size_bytes()

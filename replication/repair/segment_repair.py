@@ -142,7 +142,11 @@ class SegmentRepair:
             outcome.found.append(indexes)
             outcome.damage.append(Damage(self._path, _WHOLE_FILE, indexes, offsets, Outlook.LOST))
             find = partial(
-                former_pages, self._around.disk, parent_of(self._path), segment.first_index
+                former_pages,
+                self._around.disk,
+                parent_of(self._path),
+                segment.first_index,
+                may_be_compacted=self._around.host.may_be_compacted(self._replica.group),
             )
             outcome.beyond_repair, outcome.is_restorable = error, bool(await self._read(find))
             return outcome

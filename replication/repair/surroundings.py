@@ -18,6 +18,7 @@ class Host(Protocol):
 
     node_id: NodeId
     only_copy_advice: str
+    may_be_compacted: Callable[[RaftGroupId], bool]
 
     @property
     def election_timeout_s(self) -> float: ...

@@ -144,6 +144,19 @@ def test_a_scrub_repairs_active_segments_of_a_topic_a_table_and_the_metadata(
         assert verify_log(SystemDisk(), str(path.parent)).report.findings == []
 
 
+def test_a_scrub_replaces_a_damaged_snapshot(cluster: LocalCluster) -> None:
+    with Client(*cluster.servers) as client:
+        fill(client, "t")
+    node = cluster.nodes[0]
+    assert node.terminate() == 0
+    node.start()
+    node.wait_serving()
+    snapshot = max(node.data.glob("groups/1/*.state"))
+    snapshot.write_bytes(snapshot.read_bytes()[:-1])
+    assert "1 corrupt place, all repaired" in succeed(cluster.servers, "cluster", "scrub")
+    assert "no corruption" in succeed(cluster.servers, "cluster", "scrub")
+
+
 def test_a_scrub_covers_all_workers_and_does_not_verify_a_corrupt_only_copy(
     machine: NodeProcess,
 ) -> None:

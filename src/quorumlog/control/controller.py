@@ -69,7 +69,7 @@ from quorumlog.partition.producers import ProducerMemory
 from quorumlog.ports import Clock, Executor, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
-from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.protocol.topic_config import DELETE, TopicConfig
 from quorumlog.replication.catch_up.outdated import OutdatedReplica
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, LeaderChanged, Unquiesced
@@ -308,6 +308,12 @@ class Controller:
         )
         self.key_indexes = self._key_indexes.indexes
         self._host.log_contents = self._log_contents
+        self._host.may_be_compacted = self._may_be_compacted
+
+    def _may_be_compacted(self, group: RaftGroupId) -> bool:
+        if self.metadata.group(group) is None:
+            return group != METADATA_GROUP
+        return self.metadata.topic_of(group).config.cleanup != DELETE
 
     def _log_contents(self) -> "PartitionContents":
         from quorumlog.control.partition_contents import PartitionContents  # only for repairs

@@ -230,6 +230,7 @@ class NodeCore:
             on_damage=self.host.report_damage,
             idleness=self.host.idleness,
             on_verified=self.controller.survey.note_verified,
+            check_state=self.host.replace_damaged_state,
         )
         stack.push_async_callback(scrubbing.close)
 

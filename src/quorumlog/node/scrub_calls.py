@@ -15,7 +15,7 @@ from typing import Final
 
 from quorumlog.control.controller import Controller
 from quorumlog.errors import Closed, LogFenced, StorageError, Unavailable
-from quorumlog.log.inspection.damage import Finding, Span
+from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.scrubber import Checked, Scrubber, log_finding
 from quorumlog.log.log import Log
 from quorumlog.node.scrubbing import Pace, error_of
@@ -223,6 +223,14 @@ class _Call:
         )
         result.log, result.scrubber = log, scrubber
         result.damaged.clear()
+        if (damage := await self._host.replace_damaged_state(group)) is not None:
+            found = "a damaged one"
+            finding = Finding(
+                Severity.DAMAGE, Flaw.STATE_SNAPSHOT, log.directory, 0, "a snapshot", found
+            )
+            result.found[finding.file, 0] = finding
+            if await self._host.replace_damaged_state(group) is not None:
+                raise damage
         while self._places < _MAX_PLACES:
             if not await self._step(group, log, result, scrubber.check_next):
                 return

@@ -6,7 +6,7 @@ A log is *verified* when a pass has read all that was synced at its beginning, a
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from threading import Event
@@ -116,6 +116,7 @@ class Scrubbing:
         on_damage: Callable[[RaftGroupId, Corrupt], object] = lambda group, error: None,
         idleness: Idleness | None = None,
         on_verified: Callable[[Log], None] = lambda log: None,
+        check_state: Callable[[RaftGroupId], Awaitable[object]] | None = None,
     ) -> None:
         """
         Args:
@@ -127,6 +128,7 @@ class Scrubbing:
                 every pass that finds it.
             idleness: no pass begins while the node is idle.
             on_verified: called in the event loop after a complete pass without damage.
+            check_state: checks and replaces the snapshot of a group, at the end of each pass.
         """
         self._logs = logs
         self._disk = disk
@@ -136,6 +138,7 @@ class Scrubbing:
         self._pause_s = pause_s
         self._on_damage = on_damage
         self._on_verified = on_verified
+        self._check_state = check_state
         self._schedules: dict[RaftGroupId, _Schedule] = {}
         self._idleness = idleness or Idleness()
         self._executor = ThreadExecutor(1)
@@ -216,6 +219,8 @@ class Scrubbing:
             return
         if checked is None:
             schedule.is_running, schedule.ended_s = False, self._clock.monotonic_s()
+            if self._check_state is not None:
+                await self._check_state(group)
             if schedule.is_clean:
                 self._on_verified(schedule.log)
             return

@@ -7,7 +7,10 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import HEADER_SIZE, Draft, decode_header
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.format.transaction_end import Outcome
+from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.state_snapshot import snapshot_name
+from quorumlog.replication.catch_up.resync import quarantined_directories
 from quorumlog.replication.repair.damage import BUCKET, NO_COPY, Outlook
 from quorumlog.types import RecordData
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of
@@ -91,6 +94,52 @@ async def test_a_replica_takes_the_batch_of_one_that_has_compacted_further(offse
         assert rebuilt is not index
         records, _ = await rebuilt.read(b"c", 0, 10, reverse=False, min_offset=0)
         assert len(records) == 1
+
+
+async def with_many_segments(cluster, **config):
+    await cluster.writers(**config)
+    values = [b"%d" % number + bytes(3000) for number in range(40)]
+    await cluster.write(*([(value[:4], value)] for value in values))
+    return values
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@simulated
+async def test_each_replica_loses_other_segments_with_their_index_files(is_running):
+    async with Damaged() as cluster:
+        values = await with_many_segments(cluster)
+        for name, lost in {"a": slice(0, 1), "b": slice(1, 3), "c": slice(-2, -1)}.items():
+            paths = [each.path for each in cluster.replica(name).log.segments()[lost]]
+            if not is_running:
+                await cluster.power_off(name)
+            for path in paths:
+                cluster._disks[name].remove(path)
+                cluster._disks[name].remove(index_path_of(path))
+        for name in "abc":
+            if is_running:
+                cluster.nodes[name].host.file_watch.start()
+            else:
+                await cluster.power_on(name)
+        await cluster.wait(40)
+        for name in "abc":
+            assert values_of(cluster.stored(name)) == values
+            assert not quarantined_directories(
+                cluster._disks[name], cluster.replica(name).log.directory
+            )
+
+
+@simulated
+async def test_a_damaged_snapshot_is_saved_again():
+    async with Damaged() as cluster:
+        await with_many_segments(cluster)
+        host, replica, disk = cluster.nodes["a"].host, cluster.replica(), cluster._disks["a"]
+        await replica.trimmer.save_state()
+        assert await host.replace_damaged_state(replica.group) is None
+        path = f"{replica.log.directory}/{snapshot_name(replica.applied_index)}"
+        intact = disk.content(path)
+        disk.flip_bit(path, 30, 0)
+        assert path in str(await host.replace_damaged_state(replica.group))
+        assert (disk.content(path), host.counts.corruptions) == (intact, 1)
 
 
 @pytest.mark.parametrize("with_header", [False, True])
