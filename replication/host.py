@@ -487,6 +487,7 @@ class GroupHost:
             replica, damaged = await self._opener.open(group, spec, machine_state)
         finally:
             self.journal.group_opened()
+            self.counts.corruptions += self._files.journal.take_corruptions()
         self.replicas[group] = replica
         self._quiescer.opened(replica)
         replica.readiness.check()

@@ -121,6 +121,7 @@ class JournalFiles:
         self._lock = Lock()
         """Held while the anchor or the directory changes."""
         self._is_loaded = False
+        self._corruptions = 0
         self._anchor: Anchor | None = None
         """The anchor on disk. None: there is no valid one."""
         self._kept: dict[RaftGroupId, _Kept] = {}
@@ -132,6 +133,13 @@ class JournalFiles:
     def is_ready(self) -> bool:
         """Whether writes may be appended to ``log``. Otherwise :meth:`prepare` comes first."""
         return self._anchor is not None
+
+    def take_corruptions(self) -> int:
+        """1 for the first call after :meth:`load` has found damage, and otherwise 0."""
+        if not self._is_loaded:
+            return 0
+        count, self._corruptions = self._corruptions, 0
+        return count
 
     def note_entries(self, group: RaftGroupId) -> None:
         """A write with batches of ``group`` is about to be appended."""
@@ -214,6 +222,7 @@ class JournalFiles:
             try:
                 self._load()
             except Corrupt as error:
+                self._corruptions += 1
                 if not self._load_corrected():
                     self._give_up(error)
             self._is_loaded = True

@@ -40,6 +40,7 @@ def test_a_node_resyncs_a_replica_without_its_vote_while_the_partition_stays_ava
     assert values_in(client, topic) == expected
     wait_for("the quarantine to end", lambda: '"quarantine_cleared"' in victim.output.read_text())
     assert not group.with_name(f"{group.name}.damaged-1").exists()
+    assert "Corruption" in [each.name for each in client.cluster_status().problems]
     wait_for("the replica to be complete", lambda: not (group / "recovering").exists())
     with client.producer(topic) as producer:
         producer.send(b"last")

@@ -264,7 +264,7 @@ class _Call:
             return self._controller.closed_partitions().get(group) or "it is not open on the node"
         if not replica.takes_part:
             return self._host.inactive()[group]
-        return "it is still copying its lost data" if replica.core.recovering else ""
+        return "it has lost data, and has not caught up yet" if replica.core.recovering else ""
 
 
 def _is_repaired(finding: Finding, result: _Result) -> bool:

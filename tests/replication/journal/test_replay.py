@@ -368,6 +368,7 @@ async def test_one_flipped_bit_anywhere_in_a_journal_loses_nothing(is_encrypted)
         node.disk.flip_bit(FIRST_SEGMENT, position, position % 8)
         await node.start()
         assert not node.disk.exists(PATHS.damaged)
+        assert node.host.counts.corruptions == 1
         node.check_complete()
         await node.stop()
 

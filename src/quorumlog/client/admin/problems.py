@@ -82,7 +82,7 @@ def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Fi
             # The status names only the first partitions. The dots remain if there are more.
             names = [*status.leaderless, "..."][:count]
             message += f": {', '.join(names)}"
-        action = "Start a majority of the replicas."
+        action = "Start a majority of the replicas. If they run, their logs show any lost data."
         if status.leaderless:
             topic = status.leaderless[0].rpartition("/")[0]
             describe = command_line("quorumlog topic describe {}", topic)

@@ -6,7 +6,7 @@ from typing import Final
 from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
-from quorumlog.replication.repair.damage import BUCKET, MEMORY, NO_COPY, Repair, describe
+from quorumlog.replication.repair.damage import BUCKET, CHECKSUM, MEMORY, NO_COPY, Repair, describe
 from quorumlog.runtime.metrics import Samples
 from quorumlog.status.damage import name_of
 from quorumlog.status.safety import names_of
@@ -15,7 +15,7 @@ from quorumlog.types import NodeId
 _SHOWN_MS: Final = 3_600_000
 """The status shows a repair for as long as the alert fires."""
 
-_SOURCES: Final = {MEMORY: "its memory", BUCKET: "object storage"}
+_SOURCES: Final = {MEMORY: "its memory", BUCKET: "object storage", CHECKSUM: "its checksum"}
 
 
 class DamageMetrics:
