@@ -5,7 +5,7 @@ for a log whose bodies have checksums of their own, as those of a journal do. Ev
 """
 
 from contextlib import closing
-from typing import Final
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -22,26 +22,42 @@ _BYTE_OF_STEP: Final = {step >> 24: byte for byte, step in enumerate(_STEPS)}
 """The table of the bytewise algorithm. The highest bytes of its entries all differ."""
 
 
-def correct_flipped_bits(disk: Disk, directory: str) -> int:
-    """Returns how many it has corrected, durably. It stops at other damage. Raises OSError."""
-    count = 0
-    for first_index in first_indexes_of(disk.list_directory(directory)):
+class Correction(NamedTuple):
+    """The right bytes for a place with one flipped bit."""
+
+    path: str
+    byte_position: int
+    data: bytes
+
+
+def find_corrections(disk: Disk, directory: str) -> list[Correction]:
+    """One for each flipped bit, or none if there is other damage too. Raises OSError."""
+    corrections = []
+    names = disk.list_directory(directory) if disk.exists(directory) else []
+    for first_index in first_indexes_of(names):
         path = f"{directory}/{segment_name(first_index)}"
-        with closing(disk.open(path)) as file:
+        with closing(disk.open_readonly(path)) as file:
             stored, mark = bytes(file.read_at(0, HEADER_BYTES)), MarkPages().load(file)
             header = _corrected_header(stored, path)
             if header is None or mark is None:
-                break
-            corrections = [] if header.encode() == stored else [(0, header.encode())]
+                break  # its creation may have been interrupted, which the next read tells
+            if header.encode() != stored:
+                corrections.append(Correction(path, 0, header.encode()))
             for hole in contents_before_mark(file, header, mark).holes:
                 if (correction := _correction_of(file, hole)) is None:
-                    return count
-                corrections.append(correction)
-            for byte_position, data in corrections:
-                file.write_at(byte_position, [data])
+                    return []
+                corrections.append(Correction(path, *correction))
+    return corrections
+
+
+def correct_flipped_bits(disk: Disk, directory: str) -> int:
+    """Returns how many it has corrected, durably. Raises OSError."""
+    corrections = find_corrections(disk, directory)
+    for path, byte_position, data in corrections:
+        with closing(disk.open(path)) as file:
+            file.write_at(byte_position, [data])
             file.sync()
-            count += len(corrections)
-    return count
+    return len(corrections)
 
 
 def flipped_bit_in(data: bytes, checksum: int) -> tuple[int, int] | None:

@@ -434,7 +434,7 @@ class JournalFiles:
 
         path = self._paths.journal
         with suppress(Corrupt):
-            if self._disk.exists(path) and (bits := correct_flipped_bits(self._disk, path)):
+            if bits := correct_flipped_bits(self._disk, path):
                 self._load()
                 _log.warning("journal_corrected", path=path, bits=bits)
                 return True

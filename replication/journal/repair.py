@@ -4,7 +4,8 @@ A lost journal is damaged, missing or outdated. Nothing tells which replicas had
 that cannot be read, so all of them may lack their last ones. The repair has three steps, and can be
 repeated after a crash:
 
-1. It sets the journal aside and marks the replicas, unless a start of the node has done that.
+1. It corrects single flipped bits, or else sets the journal aside and marks the replicas, unless a
+   start of the node has done that.
 2. It appends to each replica the readable batches that continue its log.
 3. It notes in the replica's marker that the operator accepts the loss of the others.
 
@@ -20,6 +21,7 @@ from quorumlog.errors import Corrupt, LogLocked, StorageError, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import Batch
+from quorumlog.log.holes.flipped_bits import find_corrections
 from quorumlog.log.inspection.damage import Flaw, Span
 from quorumlog.log.inspection.find_logs import locks_of
 from quorumlog.log.inspection.journal_check import examine_journal
@@ -59,9 +61,9 @@ class JournalRepair:
         """What :meth:`run` would do. Changes nothing, and raises as that method."""
         self._check_is_stopped()
         is_lost = self._is_lost()
-        groups = self._replicas() if is_lost else self._marked_replicas()
+        actions = self._corrections() if is_lost else []
+        groups = self._replicas() if is_lost and not actions else self._marked_replicas()
         readable = self._readable_batches() if groups else {}
-        actions: list[Action] = []
         refusals = []
         for group in groups:
             directory = self._directory_of(group)
@@ -101,7 +103,9 @@ class JournalRepair:
 
     def _run(self) -> RepairReport:
         disk, paths = self._disk, self._paths
+        actions: list[Action] = []
         if self._is_lost():
+            actions = self._corrections()
             listed = GroupList(disk, paths.groups)
             with closing(
                 JournalFiles(disk, paths.groups, self._clock, listed, self._keys)
@@ -109,8 +113,8 @@ class JournalRepair:
                 files.load()  # step 1
         groups = self._marked_replicas()
         if not groups:
-            return RepairReport(paths.groups)
-        actions: list[Action] = []
+            after = LogReport(paths.groups) if actions else None
+            return RepairReport(paths.groups, actions, after=after)
         refusals = []
         readable = self._readable_batches()
         for group in groups:
@@ -121,6 +125,13 @@ class JournalRepair:
         kept = paths.damaged if disk.exists(paths.damaged) else ""
         after = None if refusals else LogReport(paths.groups)
         return RepairReport(paths.groups, actions, refusals, kept=kept, after=after)
+
+    def _corrections(self) -> list[Action]:
+        """The action that makes the journal whole again, if its load can."""
+        journal = self._paths.journal
+        if not find_corrections(self._disk, journal):
+            return []
+        return [Action(f"{journal}: correct single flipped bits, which loses nothing", journal)]
 
     def _repair(self, group: RaftGroupId, readable: Sequence[Batch]) -> AcceptLoss:
         """Steps 2 and 3 for one replica."""

@@ -374,6 +374,21 @@ async def test_one_flipped_bit_anywhere_in_a_journal_loses_nothing(is_encrypted)
 
 
 @simulated
+async def test_a_repair_plans_and_corrects_a_flipped_bit_without_loss():
+    node = Node(groups=2)
+    await node.start()
+    await node.write_together()
+    node.crash()
+    node.disk.flip_bit(FIRST_SEGMENT, DATA_START + 200, 0)
+    repair = JournalRepair(node.disk, PATHS.groups, FixedClock(), None)
+    (action,) = repair.plan().actions
+    assert (action.lost, list(repair.run().actions)) == ((), [action])
+    assert not repair.plan().actions
+    await node.start()
+    node.check_complete()
+
+
+@simulated
 async def test_replicas_keep_the_batches_before_the_damage_of_their_journal():
     nodes = leader, victim, _ = await three_nodes(groups=2)
     for _ in range(3):
