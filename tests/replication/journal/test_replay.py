@@ -22,6 +22,7 @@ from quorumlog.log.journal.entries import continuation, stranded
 from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.journal.files import empty_journal
 from quorumlog.replication.journal.repair import JournalRepair
@@ -380,6 +381,7 @@ async def test_a_repair_plans_and_corrects_a_flipped_bit_without_loss():
     await node.write_together()
     node.crash()
     node.disk.flip_bit(FIRST_SEGMENT, DATA_START + 200, 0)
+    node.disk.open(f"/{IDENTITY_NAME}", create=True).close()
     repair = JournalRepair(node.disk, PATHS.groups, FixedClock(), None)
     (action,) = repair.plan().actions
     assert (action.lost, list(repair.run().actions)) == ((), [action])
