@@ -200,8 +200,8 @@ class GroupFiles:
     def restore_segments(
         self, group: RaftGroupId, keys: "KeyRing | None", may_be_compacted: bool
     ) -> list[str]:
-        """See :func:`quorumlog.log.holes.closed.restore_segments`. Not for a copied directory."""
-        from quorumlog.log.holes.closed import restore_segments  # only after damage
+        """See :func:`quorumlog.log.holes.restoring.restore_segments`. Not for a copy."""
+        from quorumlog.log.holes.restoring import restore_segments  # only after damage
 
         self._check_in_place()
         directory = self.path_of(group)

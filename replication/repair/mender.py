@@ -16,9 +16,9 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Batch, Kind
-from quorumlog.log.holes.closed import rewrite_segment
 from quorumlog.log.holes.filling import without_records
 from quorumlog.log.holes.patcher import Changing
+from quorumlog.log.holes.rewriting import rewrite_segment
 from quorumlog.log.segments.disk_errors import Unreadable, without_advice
 from quorumlog.replication.repair.damage import Damage, Outlook, Repair, covers, joined
 from quorumlog.replication.repair.gathering import Gatherer

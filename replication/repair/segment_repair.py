@@ -14,10 +14,10 @@ from typing import Final, TypeVar
 
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.format.batch import HEADER_SIZE, Kind
-from quorumlog.log.holes.closed import former_header, former_pages
 from quorumlog.log.holes.filling import Filling, Part
 from quorumlog.log.holes.finding import Hole, find_holes
 from quorumlog.log.holes.patcher import Changing, WrittenSegment
+from quorumlog.log.holes.restoring import former_header, former_pages
 from quorumlog.log.log import Log
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_damage
