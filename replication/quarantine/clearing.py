@@ -149,7 +149,8 @@ class Clearing:
                 shares_start = await self._shares_start(listing, committed)
             floor = 0 if contents.mark is None else contents.mark.commit_floor
             is_compacted = self._groups.is_compacted(self._group)
-            rules = Rules(shares_history, bool(shares_start), floor, is_compacted)
+            is_old = self._is_before_recovery(contents, committed)
+            rules = Rules(shares_history, bool(shares_start), floor, is_compacted, is_old)
             basis = (contents.stamps, rules, min(committed.last_index, contents.end.point.index))
             if self._kept.get(name) == basis:
                 continue
@@ -168,13 +169,14 @@ class Clearing:
                 self._progress_at_s = self._host.clock.monotonic_s()
         return committed.is_complete
 
-    async def _shares_history(self, contents: Contents, committed: Committed) -> bool:
-        if self.folder.source is Source.REPAIR:
-            return False
+    def _is_before_recovery(self, contents: Contents, committed: Committed) -> bool:
         # A resync into a later generation shows that only by its term at first.
         replica = self._host.replicas.get(self._group)
         term = committed.last_term if replica is None else replica.core.term
-        if contents.end.point.index <= first_index_in(term):
+        return contents.end.point.index <= first_index_in(term)
+
+    async def _shares_history(self, contents: Contents, committed: Committed) -> bool:
+        if self.folder.source is Source.REPAIR or self._is_before_recovery(contents, committed):
             return False
         if self.folder.source is Source.SEGMENTS:
             return True
@@ -320,7 +322,8 @@ class Clearing:
         replica = self._host.replicas.get(group)
         is_alone = replica is not None and replica.core.is_only_voter
         is_old = headers[0].index < first_index_in(committed.last_term)
-        rules = Rules(not (is_alone or is_old), False, 0, self._groups.is_compacted(group))
+        is_compacted = self._groups.is_compacted(group)
+        rules = Rules(not (is_alone or is_old), False, 0, is_compacted, is_old)
         for header in headers:
             await defer_if_long(Work.MAINTENANCE)
             if not can_judge(segments.point_after(header), committed, rules):

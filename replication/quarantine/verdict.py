@@ -54,12 +54,14 @@ class Rules:
         commit_floor: by its own account, it has committed the batches through this index.
         is_compacted: the group removes records from within its log. In other groups, a gap in the
             place of records means that they were lost.
+        is_before_recovery: it is of an earlier generation. Any gap may then be a loss.
     """
 
     shares_history: bool
     shares_start: bool
     commit_floor: int
     is_compacted: bool
+    is_before_recovery: bool = False
 
 
 class Verdict(Enum):
@@ -94,7 +96,8 @@ def judge(header: BatchHeader, committed: Committed, rules: Rules) -> Verdict:
             return Verdict.CONFIRMED
     elif (live := committed.header_at(header.index)) is not None and _covers(live, header):
         is_removable = rules.is_compacted or header.flags & TRANSACTIONAL
-        is_lost = live.kind is Kind.GAP and header.kind is Kind.RECORDS and not is_removable
+        is_removed = is_removable and not rules.is_before_recovery
+        is_lost = live.kind is Kind.GAP and header.kind is Kind.RECORDS and not is_removed
         return Verdict.KEEP if is_lost else Verdict.CONFIRMED
     if not rules.shares_history or header.index <= rules.commit_floor:
         return Verdict.KEEP

@@ -357,6 +357,31 @@ def test_a_recovery_names_the_offsets_that_no_directory_has_and_keeps_the_later_
     LostMajority(limit_s=200).run(scenario)
 
 
+def test_records_that_a_recovery_has_lost_stay_in_quarantine_also_in_a_compacted_topic():
+    async def scenario(cluster: LostMajority) -> None:
+        await filled(cluster, "n1", "n2", "n3")
+        compact = metadata_pb2.AlterTopic(name=TOPIC, config={"cleanup": "compact"})
+        await cluster.order(metadata_pb2.Command(alter_topic=compact))
+        for segment, name in enumerate(("n1", "n2", "n3"), start=1):
+            await cluster.lose(name)
+            disk, directory = cluster[name].disk, directory_of(cluster)
+            disk.remove(f"{directory}/hard-state")
+            disk.remove(segments_in(disk, directory)[segment])
+            disk.sync_directory(directory)
+        for name in ("n1", "n2", "n3"):
+            cluster.restart(cluster[name])
+        await asyncio.sleep(10.0)
+        (step,) = await cluster.recover()
+        assert step.missing_offsets
+        await cluster.until_regrown()
+        await asyncio.sleep(15.0)
+        for name in {"n1", "n2", "n3"} - {step.node}:
+            assert stored_values(cluster, name) == len(VALUES)
+            assert [bool(each.reason) for each in remains_on(cluster, name)] == [True]
+
+    LostMajority(3, limit_s=200).run(scenario)
+
+
 def test_a_recovery_prefers_the_quarantined_directory_to_a_shorter_intact_log():
     async def scenario(cluster: LostMajority) -> None:
         await filled(cluster, "n4", "n5", "n1")

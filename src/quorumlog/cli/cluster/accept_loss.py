@@ -155,7 +155,8 @@ def _topic_consequences() -> Iterator[str]:
     )
     yield (
         "an event stream or a key that had a record there loses it. If that was its newest, its "
-        "version goes back: check these streams, and restart the writers that remember a version"
+        "version goes back: check these streams, and restart the writers that remember a version. "
+        "A lost deletion is undone: repeat it"
     )
 
 
