@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Closed, Corrupt, ForeignLog, InvariantViolation, StorageError
+from quorumlog.errors import Closed, Corrupt, DiskFull, ForeignLog, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
+from quorumlog.log.segments.disk_errors import lacks_space
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.batch_memory import BatchMemory
@@ -612,12 +613,15 @@ class GroupHost:
         self._reopener.begin(replica, change)
 
     async def _restore(self, group: RaftGroupId, keys: "KeyRing | None") -> list[str]:
-        """Restore the segments of a closed log as far as its files tell. Returns their paths."""
+        """Restore the segments of a closed log as far as its files tell. Returns their paths.
+        Raises DiskFull, which is no reason to give up the log."""
         restore = partial(self._files.restore_segments, group, keys, self.may_be_compacted(group))
         try:
             paths = await self.executor.run(restore)
         except (StorageError, OSError) as error:
             _log.warning("segments_not_restored", group=group, error=str(error))
+            if lacks_space(error):
+                raise DiskFull(f"{self.path_of(group)} needs disk space for a repair") from error
             return []
         for path in paths:
             _log.error("segment_restored", group=group, file=path)
@@ -715,6 +719,8 @@ class GroupHost:
                 await self._resync(group, error, None)
             except StorageError as refusal:
                 _log.error("damaged_log_not_set_aside", group=group, error=str(refusal))
+                if isinstance(refusal, DiskFull):
+                    raise  # it needs space, and no other help
                 raise error from refusal
         return await self._open(group, spec, machine_state)
 

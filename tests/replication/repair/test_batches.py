@@ -9,7 +9,14 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.errors import Corrupt, InvalidArgument, KeyMissing, ProtocolError, Unavailable
+from quorumlog.errors import (
+    Corrupt,
+    DiskFull,
+    InvalidArgument,
+    KeyMissing,
+    ProtocolError,
+    Unavailable,
+)
 from quorumlog.log.format.batch import HEADER_SIZE, Kind
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.segments.key_ring import KeyRing
@@ -411,6 +418,23 @@ async def test_each_replica_loses_another_segment(down):
     for host in cluster.hosts.values():
         host.file_watch.start()
     await asyncio.sleep(10)
+    await cluster.assert_healed()
+    await cluster.close()
+
+
+@simulated
+async def test_a_full_disk_delays_the_restoring_of_a_segment_and_costs_no_log():
+    cluster, _, (node, _) = await cluster_with(segment_bytes=4096)
+    await cluster.stop(node)
+    disk = cluster.disks[node]
+    disk.remove(cluster.segments(node)[1])
+    disk.capacity_bytes = 1 << 40
+    disk.capacity_bytes -= disk.space(DIRECTORY).free_bytes - 1000
+    with pytest.raises(DiskFull, match="needs disk space for a repair"):
+        await cluster.open_node(node)
+    await cluster.stop(node)
+    disk.capacity_bytes = None
+    await cluster.open_node(node)
     await cluster.assert_healed()
     await cluster.close()
 
