@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.fetcher import Fetcher
-from quorumlog.runtime.disk_reads import DiskReads
+from quorumlog.replication.replica_reads import ReplicaReads
 from sim.mutant import Edit, Mutant
 from sim.swarm import Swarm
 
@@ -24,7 +24,12 @@ def _cold(drawn: Swarm) -> Swarm:
 
 READ_MUTANTS: Final = (
     Mutant(
-        "the event loop reads the disk", DiskReads, "run", Edit("cached(read)", "read()"), 3, _cold
+        "the event loop reads the disk",
+        ReplicaReads,
+        "run",
+        Edit("cached(read)", "read()"),
+        3,
+        _cold,
     ),
     Mutant(
         "a late read continues at the present end of the log",

@@ -7,8 +7,7 @@ from unittest.mock import patch
 
 from quorumlog.errors import Corrupt
 from quorumlog.log.opening import recovery
-from quorumlog.log.reading import reader
-from quorumlog.log.segments import index_files
+from quorumlog.log.segments import index_files, scan
 from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.scan import end_of_data
 from quorumlog.log.segments.segment import DATA_START
@@ -109,11 +108,11 @@ def _one_slot(store: Any) -> Any:
 # -- opening -------------------------------------------------------------------------------------
 
 
-def _later_batch_means_corruption(scan_last: Any) -> Any:
-    def mutant(file: Any, segment: Any, *rest: Any) -> Any:
+def _later_batch_means_corruption(read_last: Any) -> Any:
+    def mutant(disk: Any, file: Any, segment: Any, *rest: Any) -> Any:
         raw_end = end_of_data(file, DATA_START)
         before = file.size_bytes()
-        found = scan_last(file, segment, *rest)
+        found = read_last(disk, file, segment, *rest)
         if found[2].cut_bytes and raw_end <= before and found[2].cut_batches:
             raise Corrupt(segment.path, segment.end, "a batch", "damage before a good one")
         return found
@@ -121,9 +120,11 @@ def _later_batch_means_corruption(scan_last: Any) -> Any:
     return mutant
 
 
-def _mark_not_asked(scan_last: Any) -> Any:
-    def mutant(file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
-        return scan_last(file, segment, header, replace(mark, byte_position=DATA_START), config)
+def _mark_not_asked(read_last: Any) -> Any:
+    def mutant(disk: Any, file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
+        if not (mark.is_closed and mark.byte_position == file.size_bytes()):
+            mark = replace(mark, byte_position=DATA_START)
+        return read_last(disk, file, segment, header, mark, config)
 
     return mutant
 
@@ -135,10 +136,10 @@ def _not_written_again(write_again: Any) -> Any:
 def _closed_flag_trusted(load: Any) -> Any:
     """If the mark says that the log was closed, drop all data after it."""
 
-    def mutant(file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
+    def mutant(disk: Any, file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
         if mark is not None and mark.is_closed:
             file.truncate(mark.byte_position)
-        return load(file, segment, header, mark, config)
+        return load(disk, file, segment, header, mark, config)
 
     return mutant
 
@@ -147,10 +148,10 @@ def _unfinished_stays(remove_unfinished: Any) -> Any:
     return lambda disk, directory, firsts: ""
 
 
-def _tail_not_cut(scan_last: Any) -> Any:
-    def mutant(file: Any, *rest: Any) -> Any:
+def _tail_not_cut(read_last: Any) -> Any:
+    def mutant(disk: Any, file: Any, *rest: Any) -> Any:
         with patch.object(type(file), "truncate", lambda file, size: None):
-            return scan_last(file, *rest)
+            return read_last(disk, file, *rest)
 
     return mutant
 
@@ -262,14 +263,14 @@ STORAGE_MUTANTS: Final = (
     Mutant(
         "torn tail with a valid batch refused",
         recovery,
-        "_scan_last",
+        "_read_last",
         _later_batch_means_corruption,
         check=power_cuts("group"),
     ),
     Mutant(
         "corruption truncated like a torn tail",
         recovery,
-        "_scan_last",
+        "_read_last",
         _mark_not_asked,
         check=corruption,
     ),
@@ -283,7 +284,7 @@ STORAGE_MUTANTS: Final = (
     Mutant(
         "the closed flag is trusted",
         recovery,
-        "_scan_last",
+        "_read_last",
         _closed_flag_trusted,
         check=power_cuts("clean stops"),
     ),
@@ -297,7 +298,7 @@ STORAGE_MUTANTS: Final = (
     Mutant(
         "torn tail not truncated",
         recovery,
-        "_scan_last",
+        "_read_last",
         _tail_not_cut,
         check=unfilled(power_cuts("group")),
     ),
@@ -322,7 +323,7 @@ STORAGE_MUTANTS: Final = (
         _renamed_before_synced,
         check=compaction_cuts,
     ),
-    Mutant("body not checked", reader, "check_body", _body_not_checked, check=corruption),
+    Mutant("body not checked", scan, "check_body", _body_not_checked, check=corruption),
     Mutant(
         "index of an older segment used",
         index_files,
