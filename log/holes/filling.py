@@ -47,7 +47,7 @@ class Filling:
     """
 
     def __init__(self, hole: Hole, term: Term | None) -> None:
-        """``term`` is that of all batches of the hole, or None if it is unknown."""
+        """All batches of the hole have ``term``. None: it is unknown."""
         self.hole = hole
         self.term = term
         self.point = hole.before

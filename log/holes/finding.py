@@ -84,7 +84,7 @@ class Contents:
 
 
 def examine_stretch(file: File, cipher: SegmentCipher | None, stretch: Stretch) -> Contents:
-    """Check all batches of ``stretch``. ``cipher`` is that of the segment."""
+    """Check all batches of ``stretch``. ``cipher`` is the segment's cipher."""
     reader = _reader_of(file)
 
     def visit(byte_position: int, fields: Fields, head: Buffer, body: Buffer) -> str | None:

@@ -174,6 +174,7 @@ class _Call:
     async def _wait_for_repairs(self, groups: Collection[RaftGroupId], deadline_s: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
+                # It polls, because each group has its own repair, and no event covers them all.
                 while any(map(self._host.repairs.is_examining, groups)):  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_S)
 
