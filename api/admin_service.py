@@ -14,7 +14,6 @@ runs, the caller has passed the rule of that method (``access/call_rules.py``).
 that of partition 0, identifies the topic.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import cached_property
@@ -46,6 +45,7 @@ from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import gather
 from quorumlog.status.gossip_view import (
     EXPOSED_TAG,
     PUBLIC_TAG,
@@ -170,7 +170,7 @@ class AdminService:
         if request.usage:
             from quorumlog.api.admin.usage_messages import TopicUsage
 
-            states, usage = await asyncio.gather(
+            states, usage = await gather(
                 self._broker.replica_states(groups), self._broker.usage(groups[0])
             )
             message = self._with_warnings(topic)
@@ -213,7 +213,7 @@ class AdminService:
             from quorumlog.api.admin.cluster_status import correct_leaders
             from quorumlog.api.admin.usage_messages import TopicUsage
 
-            states, reports = await asyncio.gather(
+            states, reports = await gather(
                 self._broker.replica_states(may_be_recent=True), self._broker.usage()
             )
             usage = TopicUsage(reports, intervals=1)
@@ -281,7 +281,7 @@ class AdminService:
         # `view`.
         nodes = nodes_of(view, metadata)
         # Concurrently, because they call other nodes, which may hang.
-        states, usage, replacements, problems = await asyncio.gather(
+        states, usage, replacements, problems = await gather(
             self._broker.replica_states(may_be_recent=True),
             self._broker.usage(),
             self._replacements(),

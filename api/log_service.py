@@ -75,6 +75,7 @@ from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
@@ -468,7 +469,7 @@ class LogService:
         appends = joinable_appends(request, self._limits, self._broker.incarnation)
         if appends is None or self._may_have_lost(request, request.appends[:]):
             order = asyncio.Lock()
-            return await asyncio.gather(
+            return await gather(
                 *(self._append_keyed(request, each, admission, order) for each in request.appends),
                 return_exceptions=True,
             )
@@ -690,8 +691,8 @@ async def _for_each_partition(
                 more[partition] = response
 
     # Concurrently, so that the read barriers of a step share the messages to the other nodes.
-    first = asyncio.ensure_future(respond(request.partition))
-    for outcome in await asyncio.gather(first, *map(add, others), return_exceptions=True):
+    first = as_future(respond(request.partition))
+    for outcome in await gather(first, *map(add, others), return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
     response = first.result()

@@ -9,7 +9,6 @@ The quota with the subject ``DEFAULT`` gives limits to principals, and has no us
 permissions of ``caller`` are checked before a handler runs (``access/call_rules.py``).
 """
 
-import asyncio
 from operator import attrgetter
 from typing import Any, Final
 
@@ -25,6 +24,7 @@ from quorumlog.metadata.quotas import MAX_QUOTAS
 from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]
@@ -67,7 +67,7 @@ class QuotasService:
         metadata = broker.metadata
         if not metadata.quotas.by_subject:
             return pb.ListQuotasResponse()
-        _, reports = await asyncio.gather(
+        _, reports = await gather(
             broker.storage.measure(broker.usage), self._ask_others("NodeUse", request)
         )
         # `used` has the present use by subject and name of the limit.

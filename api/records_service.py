@@ -5,7 +5,6 @@ node does that work for them: it chooses partitions, encodes batches, and reache
 through a ``LeaderRelay``.
 """
 
-import asyncio
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -44,6 +43,7 @@ from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import in_partition, on_wire
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import MAX_BATCH_BYTES
 
 _NEW_TOPIC_S: Final = 1.0
@@ -91,7 +91,7 @@ class RecordsService:
                 self._relay.check_producer, producer_id=request.producer_id, topic_id=topic_id
             )
             await _in_each(request.topic, drafts, check)
-        acks = await asyncio.gather(
+        acks = await gather(
             *(
                 self._relay.append(request.topic, partition, draft, topic_id, request.fencing_token)
                 for partition, draft in drafts.items()
@@ -300,7 +300,7 @@ async def _in_each(
     listed = list(partitions)
     for first in range(0, len(listed), _CONCURRENT_PARTITIONS):
         some = listed[first : first + _CONCURRENT_PARTITIONS]
-        outcomes = await asyncio.gather(*(call(topic, at) for at in some), return_exceptions=True)
+        outcomes = await gather(*(call(topic, at) for at in some), return_exceptions=True)
         for partition, outcome in zip(some, outcomes, strict=True):
             if isinstance(outcome, BaseException):
                 raise in_partition(outcome, topic, partition)

@@ -17,6 +17,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 
@@ -160,7 +161,7 @@ class SeedFinder:
         longest_s = self._config.seed_retry_s
         backoff = Backoff(longest_s * _FIRST_WAIT_SHARE, longest_s)
         while True:
-            await asyncio.gather(*(self._try(seed) for seed in self._seeds))
+            await gather(*(self._try(seed) for seed in self._seeds))
             if len(self._running()) > 1:
                 backoff.reset()
                 await asyncio.sleep(longest_s)
@@ -217,7 +218,7 @@ class SeedFinder:
         # A target "." means that the service is not available (RFC 2782).
         named = [target for target in targets if target.host not in ("", ".") and target.port]
         named.sort(key=lambda target: (target.priority, -target.weight, target.host, target.port))
-        results = await asyncio.gather(
+        results = await gather(
             *(self._resolver.addresses(each.host, each.port) for each in named[:MAX_ADDRESSES]),
             return_exceptions=True,
         )

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.tasks import TaskGroup, start_task
 
 _log = get_logger(__name__)
 
@@ -20,7 +21,7 @@ class Supervisor:
 
     def __init__(self, release: Callable[[], Awaitable[None]]) -> None:
         self._release = release
-        self._group = asyncio.TaskGroup()
+        self._group = TaskGroup()
         self._runner: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._fault: Exception | None = None
@@ -34,7 +35,7 @@ class Supervisor:
     async def start(self, main: Coroutine[object, object, None]) -> None:
         """Start ``main``. Returns when ``spawn`` may be called."""
         entered = asyncio.Event()
-        self._runner = asyncio.create_task(self._supervise(main, entered))
+        self._runner = start_task(self._supervise(main, entered))
         await entered.wait()
 
     def spawn(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:

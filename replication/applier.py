@@ -31,6 +31,7 @@ from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, RaftGroupId
 
 _log = get_logger(__name__)
@@ -158,7 +159,7 @@ class Applier:
             first = self.applied_index + 1
             batches = self._log.slice_in_memory(first, self._read_bytes)
             if not batches:
-                self._backlog = asyncio.create_task(self._apply_backlog())
+                self._backlog = start_task(self._apply_backlog())
                 break
             del batches[1 + room_bytes // BATCH_COST_BYTES :]
             self._apply_batches(batches, commit_index)

@@ -16,6 +16,7 @@ from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import RaftGroupId, Term
 
 _DELAY_S: Final = 0.05
@@ -109,7 +110,7 @@ class CommitPublisher:
                 # This entry covers the whole term, also after a power failure.
                 needs_sync = True
         store = partial(self._store, self._entries.copy(), needs_sync)
-        self._write = asyncio.ensure_future(self._executor.run(store))
+        self._write = as_future(self._executor.run(store))
         self._write.add_done_callback(self._written)
 
     def _written(self, write: "asyncio.Future[None]") -> None:

@@ -30,6 +30,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Histogram
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 DISK_GROUP: Final = RaftGroupId((1 << 64) - 3)
@@ -244,7 +245,7 @@ class DiskLatencyMonitor:
             if not probing.cancelled():
                 probing.exception()
 
-        self._probing = asyncio.ensure_future(self._probe())
+        self._probing = as_future(self._probe())
         self._probing.add_done_callback(ended)
 
 

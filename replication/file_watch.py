@@ -31,6 +31,7 @@ from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import RaftGroupId
 
 INTERVAL_S: Final = 5.0
@@ -83,7 +84,7 @@ class FileWatch:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run())
+        self._task = start_task(self._run())
 
     async def close(self) -> None:
         if self._task is not None:

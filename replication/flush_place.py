@@ -20,6 +20,7 @@ from typing import Final, Protocol, runtime_checkable
 from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.disk_latency import DiskLatency
+from quorumlog.runtime.tasks import as_future
 
 _WEIGHT: Final = 0.125
 """The weight of the newest flush in the average."""
@@ -175,7 +176,7 @@ class FlushRunner:
         began_s = clock.monotonic_s()
         running: asyncio.Future[Flushed]
         if not (is_small and place.allows_loop(began_s, log if follows_itself else None)):
-            running = asyncio.ensure_future(executor.run(timed))
+            running = as_future(executor.run(timed))
             return self._follow(running, ended, began_s, lambda: took_s)
         outcome: Flushed | Exception
         try:

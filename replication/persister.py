@@ -37,6 +37,7 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.space_reserve import Purpose, SpaceReserve
 from quorumlog.replication.worklists import Outgoing, Worklists
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 TIMER_STEP_S: Final = 0.001
@@ -400,7 +401,7 @@ class Persister:
                 self._driver.disk_idle()
 
         began = self._flushes.latency.began(self._clock.monotonic_s())
-        self._saving = asyncio.ensure_future(
+        self._saving = as_future(
             self._hard_state_executor.run(
                 partial(self._reserve.covering, partial(self._hard_state_file.save, hard_state))
             )

@@ -21,6 +21,7 @@ from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.replica_reads import ReplicaReads
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId
 
 
@@ -83,7 +84,7 @@ class Preloader:
         try:
             cached(load)
         except (WouldBlock, IndexOutOfRange, StorageError):
-            self._reading = asyncio.create_task(self._read(sender, message, load))
+            self._reading = start_task(self._read(sender, message, load))
             return False
         return True
 

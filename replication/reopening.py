@@ -10,6 +10,7 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import RaftGroupId
 
 _log = get_logger(__name__)
@@ -47,7 +48,7 @@ class Reopener:
     def begin(self, replica: Replica, change: Callable[[], Awaitable[None]]) -> None:
         """Stop ``replica`` now. ``change`` is called once it is closed."""
         replica.stop()
-        task = asyncio.create_task(self._run(replica, change))
+        task = start_task(self._run(replica, change))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -72,7 +72,7 @@ from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import shielded, start_task
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 T = TypeVar("T")
@@ -704,7 +704,7 @@ class Replica:
             self._closed = True
             self._withdraw()
             self._end_quiescence()
-            self._closing = asyncio.create_task(self._close())
+            self._closing = start_task(self._close())
         return self._closing
 
     async def _close(self) -> None:

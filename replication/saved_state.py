@@ -34,6 +34,7 @@ from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import PartwiseSnapshot, StateMachine
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, RaftGroupId
 
 _NO_BOUND: Final = (1 << 64) - 1
@@ -134,7 +135,7 @@ class StateSaver:
         if self._state_for_peer is None:
             taken = self._snapshot_at(self.last, b"", origin)
             parts = self._state_machine.snapshot_parts()
-            self._state_for_peer = asyncio.ensure_future(_complete(taken, parts))
+            self._state_for_peer = as_future(_complete(taken, parts))
         if not self._state_for_peer.done():
             return None
         snapshot, self._state_for_peer = self._state_for_peer.result(), None
@@ -179,7 +180,7 @@ class StateSaver:
         writes of the log will report them too, and the next interval tries again.
         """
         if self.last is not None and self.last is not self._taken and self._saving is None:
-            self._saving = asyncio.ensure_future(self._save(self.last))
+            self._saving = as_future(self._save(self.last))
             self._saving.add_done_callback(partial(self._ended, failed))
 
     async def save_now(self, failed: Callable[[Exception], None]) -> None:

@@ -33,7 +33,7 @@ from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import as_future, shielded, start_task
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
 _log = get_logger(__name__)
@@ -158,7 +158,7 @@ class SpaceMonitor:
     async def start(self) -> None:
         """Reserve the space. To be called before any group is opened. Further calls do nothing."""
         if self._has_reserve and self._restoring is None and not self._closed:
-            self._restoring = asyncio.create_task(self._restore())
+            self._restoring = start_task(self._restore())
             await shielded(self._restoring)
 
     async def is_still_low(self) -> bool:
@@ -203,7 +203,7 @@ class SpaceMonitor:
             for replica in tuple(self._replicas.values()):
                 replica.give_up_leadership()
         if self._restoring is None or self._restoring.done():
-            self._restoring = asyncio.create_task(self._restore())
+            self._restoring = start_task(self._restore())
         self._arm()
 
     async def _restore(self) -> None:
@@ -262,7 +262,7 @@ class SpaceMonitor:
             if kind >= _ANSWER_WITH_COMMAND:
                 replica.expect_command()
             start = LogStart(Offset(start_offset), Index(free_index))
-            task = asyncio.ensure_future(replica.trimmer.delete_before(start))
+            task = as_future(replica.trimmer.delete_before(start))
             task.add_done_callback(partial(_log_failed_deletion, replica.group))
 
     def _step_down_if_blocked(self, replica: MonitoredReplica) -> None:

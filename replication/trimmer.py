@@ -21,7 +21,7 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import as_future, shielded
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class Trimmer:
             # Retention asks this of every partition, several times a second while any has work.
             return maintenance.segments_before_damage()
         read = self._reads.in_thread(maintenance.segments_before_damage, Work.MAINTENANCE)
-        self._work = work = asyncio.ensure_future(read)
+        self._work = work = as_future(read)
         return await shielded(work)
 
     async def older_saved_index(self) -> Index:
@@ -170,7 +170,7 @@ class Trimmer:
         self._check_open()
         run = partial(compactor.run, order=order, retention=retention)
         covered = run if reserve is None else partial(reserve.covering, run)
-        self._pass = asyncio.ensure_future(executor.run(covered))
+        self._pass = as_future(executor.run(covered))
         return await shielded(self._pass)
 
     async def close(self) -> None:
@@ -197,6 +197,6 @@ class Trimmer:
 
     async def _run(self, function: Callable[[], T]) -> T:
         await self._wait_for_turn()
-        self._work = work = asyncio.ensure_future(self._executor.run(function))
+        self._work = work = as_future(self._executor.run(function))
         # It continues if the caller is cancelled. close() waits for it.
         return await shielded(work)

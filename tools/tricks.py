@@ -26,6 +26,8 @@ _SIGNALS: Final = "nothing else tells a signal handler's exception from the libr
 _SNAPSHOTS: Final = "released aggregates rely on a change of their code to invalidate snapshots"
 _RETRIES: Final = "released commands rely on an error if a conflict finds their inputs consumed"
 
+_EAGER: Final = "asyncio's ways to start a task, but those of runtime/tasks.py"
+
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {
         "eventstore/aggregates/retry_check.py": _RETRIES,
@@ -67,6 +69,7 @@ EXCEPTIONS: Final[Exceptions] = {
         "runtime/cpython.py": "no API tells of subinterpreters, or frees import locks after a fork",
         "runtime/log_relay.py": "a log handler may use a client, and no API lists the handlers",
     },
+    _EAGER: {"runtime/tasks.py": "wraps them, so that the program's task factory changes no order"},
 }
 """For each kind of trick, the files that may use it and why. Paths omit ``src/quorumlog/``."""
 
@@ -94,6 +97,10 @@ BANNED_NAMES: Final = {
         asyncio.futures asyncio.tasks asyncio.selector_events asyncio.proactor_events
         asyncio.unix_events asyncio.sslproto ctypes.pythonapi
     """,
+    _EAGER: """
+        asyncio.create_task asyncio.ensure_future asyncio.gather asyncio.TaskGroup
+        asyncio.as_completed
+    """,
 }
 
 BANNED_ATTRIBUTES: Final = {
@@ -109,6 +116,7 @@ _FOREIGN_OBJECT: Final = re.compile(
     r"(.*[._])?(loop|future|task)(\(\))?|asyncio|grpc(\.aio)?|logging|threading|sys\.modules\W.*"
 )
 """Expressions whose private attributes belong to another library."""
+_LOOP: Final = re.compile(r".*loop(\(\))?")
 _PRIVATE: Final = re.compile(r"_[a-zA-Z]\w*")
 
 
@@ -172,6 +180,9 @@ def _kinds_of(node: ast.expr) -> Iterator[str]:
             [owner, ast.Constant(str(name)), *_],
         ):
             is_assigned = function == "setattr"
+        case ast.Call(ast.Attribute(ast.Name("asyncio"), "Task")):
+            yield _EAGER
+            return
         case _:
             return
     yield from (kind for kind, pattern in BANNED_ATTRIBUTES.items() if pattern.fullmatch(name))
@@ -179,6 +190,8 @@ def _kinds_of(node: ast.expr) -> Iterator[str]:
         yield "assignments to __class__"
     if _PRIVATE.fullmatch(name) and _FOREIGN_OBJECT.fullmatch(ast.unparse(owner)):
         yield "private parts"
+    if name == "create_task" and _LOOP.fullmatch(ast.unparse(owner)):
+        yield _EAGER
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from typing import Protocol
 from quorumlog.api.peers.frames import HEAD_SIZE, join_frame, split_frame
 from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Wakeup
+from quorumlog.runtime.tasks import Wakeup, start_task
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -161,7 +161,7 @@ class PeerLink:
             if self._stream is previous:
                 self._forget_stream()
         self.process_id, self.address = process_id, address
-        stream = asyncio.create_task(self._carry(frames, handler))
+        stream = start_task(self._carry(frames, handler))
         self._stream = stream
         _log.info("peer_connected", peer=self.peer)
         try:
@@ -186,8 +186,8 @@ class PeerLink:
     async def _carry(self, frames: FrameStream, handler: FrameHandler) -> None:
         """Send and receive until either direction ends: a stream needs both."""
         tasks = [
-            asyncio.create_task(self._read(frames, handler)),
-            asyncio.create_task(self._write(frames)),
+            start_task(self._read(frames, handler)),
+            start_task(self._write(frames)),
         ]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -41,6 +41,7 @@ from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.budgets import DEFAULT_BUDGETS, Account
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import TaskGroup, start_task
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -162,7 +163,7 @@ class GrpcPeers:
                 continue
             link = self._link_to(peer)
             if peer not in self._dials:
-                self._dials[peer] = asyncio.create_task(self._keep_peer(link))
+                self._dials[peer] = start_task(self._keep_peer(link))
             elif link.connected and link.address not in (None, self._resolve(peer)):
                 link.disconnect()
 
@@ -291,7 +292,7 @@ class GrpcPeers:
                 if found.node != link.peer and found.cluster_id != self.cluster_id:
                     await self._dial(link, address)
 
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._keep_dialling(link))
             tasks.create_task(watch_address(link, lambda: self._resolve(link.peer), greet_stranger))
 

@@ -32,7 +32,7 @@ from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import CLIENT, Work, defer
-from quorumlog.runtime.tasks import Wakeup
+from quorumlog.runtime.tasks import Wakeup, start_task
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
@@ -218,7 +218,7 @@ class TailStream:
 
     def _begin(self, ids: Ids, request: pb.ConsumeRequest) -> None:
         own = _OwnRead(ids)
-        own.task = asyncio.create_task(self._serve(own, request))
+        own.task = start_task(self._serve(own, request))
         self._own_reads.update(dict.fromkeys(ids, own))
 
     async def _serve(self, own: _OwnRead, request: pb.ConsumeRequest) -> None:

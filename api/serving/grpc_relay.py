@@ -26,7 +26,7 @@ from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.scheduler import CLIENT
-from quorumlog.runtime.tasks import is_being_cancelled
+from quorumlog.runtime.tasks import gather, is_being_cancelled, start_task
 from quorumlog.types import NodeId
 
 _FIRST_RELEASE: Final = (0, 6)
@@ -142,8 +142,8 @@ class GrpcRelay:
         await call.wait_for_connection()
         # The client waits for this header before its first request. It offers no stream port.
         await caller.context.send_initial_metadata(((METADATA_KEY, "none"),))
-        requests = asyncio.create_task(copy_requests())
-        responses = asyncio.create_task(self._copy_responses(call, caller))
+        requests = start_task(copy_requests())
+        responses = start_task(self._copy_responses(call, caller))
         try:
             await asyncio.wait([requests, responses], return_when=asyncio.FIRST_COMPLETED)
             if not responses.done():
@@ -152,7 +152,7 @@ class GrpcRelay:
         finally:
             requests.cancel()
             responses.cancel()
-            await asyncio.gather(requests, responses, return_exceptions=True)
+            await gather(requests, responses, return_exceptions=True)
 
     async def _copy_requests(self, caller: GrpcCaller, call: Any) -> None:
         read = reader_of(caller.context)

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 
-from quorumlog.runtime.tasks import Wakeup
+from quorumlog.runtime.tasks import Wakeup, start_task
 
 
 class RequestReader:
@@ -20,7 +20,7 @@ class RequestReader:
         wakeup: Wakeup,
         close: Callable[[], Iterable[asyncio.Task[None]] | None],
     ) -> None:
-        self._task = asyncio.create_task(read)
+        self._task = start_task(read)
         self._task.add_done_callback(lambda _: wakeup.notify())
         self._close = close
 

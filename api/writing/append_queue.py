@@ -8,6 +8,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Draft
 from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.tasks import start_task
 
 _BATCH_BYTES: Final = 1024 * 1024
 """Maximum size of a batch, unless a single record is larger."""
@@ -33,7 +34,7 @@ class AppendQueue:
         outcome: asyncio.Future[ProduceAck] = asyncio.get_running_loop().create_future()
         self._waiting.append((encoded, outcome))
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._append_waiting())
+            self._task = start_task(self._append_waiting())
         return outcome
 
     async def aclose(self) -> None:

@@ -25,6 +25,7 @@ from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
@@ -155,7 +156,7 @@ class CatchUp:
         """The replica may vote again as soon as its marker is removed durably. A restart before
         that would recover again."""
         forget = self._executor.run(partial(remove_marker, self._disk, self._directory))
-        self._marker_removal = asyncio.ensure_future(forget)
+        self._marker_removal = as_future(forget)
         self._marker_removal.add_done_callback(self._marker_removed)
 
     def _marker_removed(self, done: "asyncio.Future[None]") -> None:

@@ -37,6 +37,7 @@ from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Buffer, Index, NodeId, Offset, RaftGroupId
 
 FIRST_CLEAN_TYPE: Final = 70
@@ -225,7 +226,7 @@ class CleanPoints:
             self._begin(group, self._empty(group, settled_index))
 
     def _begin(self, group: RaftGroupId, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks[group] = task = asyncio.create_task(work)
+        self._tasks[group] = task = start_task(work)
         task.add_done_callback(lambda _: self._tasks.pop(group))
 
     async def _answer(self, leader: NodeId, replica: Replica, nonce: int) -> None:

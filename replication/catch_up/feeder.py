@@ -11,6 +11,7 @@ from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
 from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId, Term
 
 MAX_READ_BYTES: Final = 64 * 1024
@@ -38,7 +39,7 @@ class Feeder:
         """Start the reads that the leader asks for."""
         for peer, request in leadership.cold_reads.items():
             if peer not in self._reads and not self._closing.is_set():
-                self._reads[peer] = task = asyncio.create_task(self._read(request))
+                self._reads[peer] = task = start_task(self._read(request))
                 task.add_done_callback(partial(self._ended, peer, self._replica.core.term))
 
     async def close(self) -> None:

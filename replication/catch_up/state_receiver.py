@@ -13,6 +13,7 @@ from quorumlog.ports import Disk, Executor
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId
 from quorumlog.replication.preloading import load_term
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -74,7 +75,7 @@ class StateReceiver:
         if chunk.byte_position != self._received_bytes:
             self._answer(leader, chunk)
             return
-        self._busy = asyncio.create_task(self._write(leader, chunk))
+        self._busy = start_task(self._write(leader, chunk))
         self._busy.add_done_callback(self._idle)
 
     async def close(self) -> None:

@@ -18,6 +18,7 @@ from quorumlog.ports import Clock, Executor
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, RaftGroupId
 
 _PAUSE_S: Final = 0.005
@@ -116,7 +117,7 @@ class Checkpointer:
             self._found = self._files.kept_groups()
             delay_s = _CHECKPOINTS_BEFORE_WRITE_BACK * self._checkpoint_s
             self._write_back_at_s = self._clock.monotonic_s() + delay_s
-        self._task = asyncio.create_task(self._run())
+        self._task = start_task(self._run())
 
     def retire(self, error: Exception) -> None:
         """The journal had an error. Its file is never written or synced again: the groups write

@@ -30,6 +30,7 @@ from quorumlog.replication.persister import Persister
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.worklists import Worklists
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
@@ -302,7 +303,7 @@ class Journal:
                 self.is_due = True
                 self._worklists.wake()
 
-        work = self._work = asyncio.ensure_future(self._executor.run(function))
+        work = self._work = as_future(self._executor.run(function))
         work.add_done_callback(done)
         return work
 

@@ -11,6 +11,7 @@ from functools import partial
 
 from quorumlog.log.writing.deferral import Deferral
 from quorumlog.ports import Executor
+from quorumlog.runtime.tasks import as_future
 
 
 class Preallocator:
@@ -37,7 +38,7 @@ class Preallocator:
 
     def _begin(self) -> None:
         logs, self._waiting = list(self._waiting), {}
-        self._work = asyncio.ensure_future(self._executor.run(partial(_extend, logs)))
+        self._work = as_future(self._executor.run(partial(_extend, logs)))
         self._work.add_done_callback(self._ended)
 
     def _ended(self, work: "asyncio.Future[None]") -> None:

@@ -51,3 +51,14 @@ def test_an_exception_covers_one_kind_and_must_be_needed(tmp_path):
         "log/a.py:2: the library must not use frames",
         "log/a.py: remove its exception for tuning",
     ]
+
+
+def test_tasks_are_started_in_one_way(tmp_path):
+    names = ["create_task", "ensure_future", "gather", "TaskGroup", "as_completed", "Task"]
+    loops = ["loop", "self._loop", "asyncio.get_running_loop()"]
+    lines = [f"import asyncio; asyncio.{name}(work)" for name in names]
+    lines += [f"{loop}.create_task(work)" for loop in loops]
+    allowed = ["tasks.create_task(work)", "task: asyncio.Task[None]"]
+    found = problems_of(tmp_path, lines + allowed, {})
+    assert len(found) == len(lines)
+    assert all("runtime/tasks.py" in each for each in found)

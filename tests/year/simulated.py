@@ -200,7 +200,7 @@ class SimulatedWorld:
                 (trimmer, "Event", _StopWithoutWaits),
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
-                (lost_nodes, "asyncio", SimpleNamespace(run=run, gather=asyncio.gather)),
+                (lost_nodes, "asyncio", SimpleNamespace(run=run)),
                 (node, "PinnedDisk", lambda: present_process().host.disk),
                 (lost_nodes, "_accepts", _no_other_program_listens),
                 (self.loop, "run_in_executor", self._run_in_executor),

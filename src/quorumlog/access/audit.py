@@ -15,6 +15,7 @@ from quorumlog.ports import Executor
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import start_task
 
 WINDOW_S: Final = 1.0
 MAX_DENIALS: Final = 100
@@ -126,7 +127,7 @@ class AuditLog:
         time = datetime.now(UTC).isoformat(timespec="milliseconds")
         self._unwritten.append(json.dumps({"time": time, "event": event, **values}) + "\n")
         if self._writing is None:
-            self._writing = asyncio.create_task(self._write(*self._file))
+            self._writing = start_task(self._write(*self._file))
 
     async def _write(self, path: str, executor: Executor) -> None:
         try:

@@ -68,6 +68,7 @@ from quorumlog.protocol.workers import (
     machines_of,
 )
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.status.room import DiskRoom, moving_partitions
 from quorumlog.status.safety import (
     argument_for,
@@ -116,9 +117,7 @@ class ClusterAdmin:
         """Tell whether every Raft group keeps its majority while the node ``name`` is stopped."""
         metadata = self._broker.metadata
         node = known_node(metadata, name)
-        states, faults = await asyncio.gather(
-            self._broker.replica_states(), self._broker.disk_faults()
-        )
+        states, faults = await gather(self._broker.replica_states(), self._broker.disk_faults())
         return check_stop(metadata, states, faults, node.id, allow_unavailable=allow_unavailable)
 
     async def assign_replicas(

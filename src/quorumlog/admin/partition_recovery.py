@@ -13,7 +13,6 @@ The chosen node then takes the Raft group over (``control/takeovers.py``), and t
 grows to its number of replicas again (``control/placement/growth.py``).
 """
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -30,7 +29,7 @@ from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import gather, shielded
 from quorumlog.status.reports.copies import Copy
 from quorumlog.status.safety import names_of
 from quorumlog.status.survey import MAX_GROUPS
@@ -105,7 +104,7 @@ class PartitionRecovery:
             for copy in found:
                 copies[RaftGroupId(copy.group)][node] = copy
 
-        await asyncio.gather(*(ask(node, groups) for node, groups in held.items()))
+        await gather(*(ask(node, groups) for node, groups in held.items()))
         running = broker.running_nodes()
         for node, error in sorted(failures.items()):
             # Such a node may have the best copy. One of release 0.4 would not fence old replicas.
@@ -135,7 +134,7 @@ class PartitionRecovery:
             if self._unchanged(step) is not None:
                 await self._prepare_topic(step)
         assigned = [step for step in steps if self._unchanged(step) is not None]
-        outcomes = await asyncio.gather(*map(self._assign, assigned), return_exceptions=True)
+        outcomes = await gather(*map(self._assign, assigned), return_exceptions=True)
         report = metadata_pb2.ReplicasMoved()
         for step in assigned:
             partition = self._unchanged(step)

@@ -48,6 +48,7 @@ from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
+from quorumlog.runtime.tasks import gather
 from quorumlog.status.safety import check_reassignments
 from quorumlog.types import NodeId
 
@@ -286,7 +287,7 @@ class TopicAdmin:
         nodes = [node for node in self._broker.metadata.nodes() if node.id in alive]
         with suppress(TimeoutError):
             async with asyncio.timeout(_SURVEY_S):
-                await asyncio.gather(*map(ask, nodes))
+                await gather(*map(ask, nodes))
         return sorted(full)
 
     async def undelete(self, name: str, topic_id: TopicId, new_name: str) -> Topic:

@@ -19,6 +19,7 @@ from quorumlog.node.identity import Seat
 from quorumlog.node.joining.gossip_settings import load_gossip_keys
 from quorumlog.node.ports.access import Access
 from quorumlog.node.ports.server import load_certificates
+from quorumlog.runtime.tasks import gather
 
 _CONNECT_TIMEOUT_S: Final = 3.0
 
@@ -64,7 +65,7 @@ def check_lost(
         )
 
     async def ask_all() -> list[str]:
-        return await asyncio.gather(*map(objection_to, nodes))
+        return await gather(*map(objection_to, nodes))
 
     objections = [objection for objection in asyncio.run(ask_all()) if objection]
     if objections:

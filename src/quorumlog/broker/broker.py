@@ -92,6 +92,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.admission import AdmissionControl
 from quorumlog.runtime.cached_reads import WouldBlock
+from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.status.gossip_view import RUNNING, without_removed
 from quorumlog.status.reports.led_groups import LedGroups
 from quorumlog.status.reports.replica_states import ReplicaStates
@@ -337,7 +338,7 @@ class Broker:
             return led.append_end(end)
         # This partition has refused all batches, and has to stay without transactions.
         transactions.tell_guards(end)
-        return asyncio.ensure_future(led.read_barrier())
+        return as_future(led.read_barrier())
 
     def open_transactions(self) -> "dict[RaftGroupId, list[OpenTransaction]]":
         """The open transactions of the partitions that this node leads and that have any."""
@@ -447,7 +448,7 @@ class Broker:
                 draft.producer_id, draft.producer_epoch, draft.sequence, draft.record_count
             )
         except OutOfOrderSequence as error:
-            refusal = asyncio.ensure_future(self._refuse_if_leading(led, error))
+            refusal = as_future(self._refuse_if_leading(led, error))
             # The caller may be gone by then, and asyncio would log an error that nobody has read.
             refusal.add_done_callback(lambda done: done.cancelled() or done.exception())
             return refusal
@@ -978,7 +979,7 @@ class Broker:
         if not groups:
             return {}
         survey, alive = self._controller.survey, self.alive_nodes()
-        led, states, disk_faults = await asyncio.gather(
+        led, states, disk_faults = await gather(
             survey.led_groups(groups, alive),
             survey.replica_states(groups, alive),
             self._controller.usage.disk_faults(alive),

@@ -62,7 +62,7 @@ from quorumlog.quoting import command_line
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.readiness import TABLE, Backlog
 from quorumlog.runtime.budgets import Account
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import TaskGroup, shielded
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId, VersionedRecord
 
@@ -142,7 +142,7 @@ class NodeTables:
         self._find: FindAtLeader | None = None
         self._first_of_key: FirstOfKey | None = None
         self._loop = ReconcileLoop(idleness=host.idleness)
-        self._tasks: asyncio.TaskGroup | None = None
+        self._tasks: TaskGroup | None = None
         self._open: dict[RaftGroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}
         self._queue_caches = Account(host.budgets.queue_cache_bytes)
@@ -194,7 +194,7 @@ class NodeTables:
         self._coordinate = coordinate
         self._send, self._fetch, self._find = send, fetch, find
         self._first_of_key = first_of_key
-        async with asyncio.TaskGroup() as self._tasks:
+        async with TaskGroup() as self._tasks:
             try:
                 self._loop.trigger()
                 await self._loop.run(self)
@@ -327,9 +327,7 @@ class NodeTables:
             self._shared = SharedGroups(server, self._known_metadata)
         return self._shared
 
-    def _start_server(
-        self, name: str, partition: LedPartition, tasks: asyncio.TaskGroup
-    ) -> "TableServer":
+    def _start_server(self, name: str, partition: LedPartition, tasks: TaskGroup) -> "TableServer":
         # Imported here, because many programs with a directory use no table, and fewer a group.
         from quorumlog.partition.table_log import PartitionTableLog
         from quorumlog.tables.clock import Writers

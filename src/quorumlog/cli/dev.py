@@ -14,6 +14,7 @@ from quorumlog.cli.connect import run_async
 from quorumlog.cli.node_command import cluster_flags, serve_command
 from quorumlog.errors import AddressInUse, InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.runtime.system import absolute_path, environment_without_settings, require_posix
+from quorumlog.runtime.tasks import TaskGroup, gather
 
 HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 7400
@@ -133,13 +134,13 @@ class DevCluster:
                 self._print(
                     "dev", f"{name} has no console and no metrics, because its HTTP port is in use"
                 )
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             supervisors = [tasks.create_task(self._supervise(name)) for name in self._names]
             ready = tasks.create_task(self._announce())
             await self._stop.wait()
             ready.cancel()
             self._print("dev", "stopping")
-            await asyncio.gather(*supervisors)
+            await gather(*supervisors)
         if self._failure is not None:
             raise Unavailable(self._failure)
         self._print("dev", "stopped")
@@ -200,7 +201,7 @@ class DevCluster:
         )
         self._processes[name] = process
         self._print("dev", f"{name} runs as process {process.pid}")
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._show_output(name, process))
             end = tasks.create_task(process.wait())
             stop = tasks.create_task(self._stop.wait())

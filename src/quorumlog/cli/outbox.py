@@ -17,6 +17,7 @@ from quorumlog.cli import handlers
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_line
 from quorumlog.errors import ConfigError
+from quorumlog.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine
@@ -177,7 +178,7 @@ def _engine_of(url: str) -> "Engine":
 
 async def _until_terminated(relay: "AsyncRelay") -> int:
     """Run the relay until SIGTERM, and return the exit code. Its own error is raised."""
-    running = asyncio.create_task(relay.run())
+    running = start_task(relay.run())
     loop = asyncio.get_running_loop()
     with suppress(NotImplementedError):  # Windows
         loop.add_signal_handler(signal.SIGTERM, running.cancel)

@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.tasks import start_task
 
 LEAVE_S: Final = 4.0
 """The time for leaving a group after a signal. With the default of ``work --grace``, the sum is
@@ -143,7 +144,7 @@ def run_with_handlers(
     from quorumlog.runtime.loop_thread import new_event_loop
 
     loop = new_event_loop()
-    task = loop.create_task(main)
+    task = start_task(main, loop)
     task.add_done_callback(lambda _: loop.stop())
     try:
         while not task.done():
@@ -155,7 +156,7 @@ def run_with_handlers(
     finally:
         for other in (others := asyncio.all_tasks(loop)):
             other.cancel()
-        rest = [*others, loop.create_task(loop.shutdown_asyncgens())]
+        rest = [*others, start_task(loop.shutdown_asyncgens(), loop)]
         with suppress(SystemExit, RuntimeError):  # a task has ended or stopped the loop again
             loop.run_until_complete(asyncio.wait(rest, timeout=_CANCEL_S))
         loop.close()

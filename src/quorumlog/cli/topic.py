@@ -5,7 +5,6 @@ Each command makes a call of the client, and prints its result as text or as JSO
 option that is not given is not sent, so the setting keeps its default or its present value.
 """
 
-import asyncio
 import dataclasses
 import sys
 from collections.abc import Callable, Sequence
@@ -37,6 +36,7 @@ from quorumlog.client.reports.exact_offsets import with_exact_offsets
 from quorumlog.errors import PermissionDenied
 from quorumlog.log.format import libraries
 from quorumlog.protocol.names import is_internal_table
+from quorumlog.runtime.tasks import gather
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -397,7 +397,7 @@ async def _describe(
         names = {
             node.id: node.name for node in workers_of(await client.cluster_status()) if node.name
         }
-    described, consumers = await asyncio.gather(
+    described, consumers = await gather(
         with_exact_offsets(client, described), consumers_of(client, name, described.id)
     )
     return described, names, consumers, _kafka_settings(described, message.config.kafka_settings)

@@ -1,7 +1,6 @@
 """Implements the calls of ``AsyncClient`` for client state: fencing tokens and checkpoints, which
 each partition stores."""
 
-import asyncio
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -13,6 +12,7 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+from quorumlog.runtime.tasks import gather
 from quorumlog.scalars import argument
 
 
@@ -97,7 +97,7 @@ class ClientStateCalls:
         own_id = committer.id if committer else 0
         # A copy, because a concurrent first commit may end before this one.
         committed_before = set(committer.predecessors if committer else ())
-        responses = await asyncio.gather(
+        responses = await gather(
             *(
                 self._set(topic_id, topic, partition, name, offset, rewind, token, own_id)
                 for partition, offset in positions.items()
@@ -148,7 +148,7 @@ class ClientStateCalls:
         """Implement ``AsyncClient.forget_checkpoint``."""
 
         async def work(layout: TopicLayout) -> None:
-            await asyncio.gather(
+            await gather(
                 *(
                     self._leader_calls.write(
                         topic,

@@ -19,6 +19,7 @@ from typing import Final
 
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
+from quorumlog.runtime.tasks import start_task
 from quorumlog.signal_handlers import reraise_interruption
 
 Outcome = bytes | QuorumlogError | None
@@ -74,7 +75,7 @@ class DirectSocket:
         if not isinstance(getattr(select, "poll", None), BuiltinFunctionType):
             return
         if self._dialing is None or self._dialing.done():
-            self._dialing = asyncio.create_task(self._connect(), name="connection for direct calls")
+            self._dialing = start_task(self._connect(), name="connection for direct calls")
 
     async def leave(self) -> None:
         """Return when the node has noticed the end of the connection."""

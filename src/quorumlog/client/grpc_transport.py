@@ -57,7 +57,7 @@ from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.protocol.doubt import not_sent
 from quorumlog.runtime.calling_thread import is_loop_thread
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.tasks import is_being_cancelled
+from quorumlog.runtime.tasks import is_being_cancelled, start_task
 from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
@@ -489,7 +489,7 @@ class RelayedCalls(RelayedStream[MessageT]):
             with suppress(grpc.aio.BaseError):  # `receive` gets the status
                 await self._call.done_writing()
 
-        self._half_close = asyncio.create_task(half_close())
+        self._half_close = start_task(half_close())
 
 
 def _error_of(

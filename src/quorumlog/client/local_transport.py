@@ -34,6 +34,7 @@ from quorumlog.runtime.calling_thread import (
     is_in_loop,
 )
 from quorumlog.runtime.log_relay import guard_handlers
+from quorumlog.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from quorumlog.client.direct_calls import DirectSocket, Outcome
@@ -335,7 +336,7 @@ class LocalConnector(AddressedConnector):
     def _start(self, attach: _Attach, link: ClientLink) -> None:
         """Connect ``link``. It also ends if the program drops the client without ``close``, so its
         task must not refer to this connector."""
-        task = asyncio.create_task(_run(attach, link), name=f"connection to {self.address}")
+        task = start_task(_run(attach, link), name=f"connection to {self.address}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         on_drop = finalize(self, _cancel_soon, task, forks())

@@ -34,6 +34,7 @@ from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.tasks import TaskGroup
 
 _BUSY_SHARE: Final = 0.02
 """The parent is busy if it uses this share of one processor. It is low, because the machine may be
@@ -72,7 +73,7 @@ async def main(parent: int) -> None:
     memory = memoryview(mmap.mmap(MEMORY_DESCRIPTOR, MEMORY_BYTES)).cast("q")
     clients: dict[int, _Client] = {}
     renewing: dict[int, asyncio.Task[None]] = {}
-    async with asyncio.TaskGroup() as tasks:
+    async with TaskGroup() as tasks:
         tasks.create_task(_exit_with(parent))
         async for line in lines:
             match json.loads(line):

@@ -77,6 +77,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.status.gossip_view import GossipView
 from quorumlog.status.reports.usage import Usage
 from quorumlog.status.survey import GroupSurvey
@@ -644,7 +645,7 @@ class Controller:
             self._bucket_loop.trigger()
         self.retention_loop.trigger()
         self._tasks = [
-            asyncio.create_task(work)
+            start_task(work)
             for work in (
                 self._replica_loop.run(self._local_replicas),
                 self._freshness_loop.run(self._freshness),

@@ -52,6 +52,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.runtime.scheduler import Work, defer
+from quorumlog.runtime.tasks import TaskGroup
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -487,7 +488,7 @@ class LocalReplicaReconciler:
                 await defer(Work.MAINTENANCE)
                 await self._attempt(group, partial(self._ensure_open, group, config))
 
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             tasks.create_task(self._elections.campaign())
             for _ in range(min(len(due), _OPENED_AT_ONCE)):
                 tasks.create_task(open_due())

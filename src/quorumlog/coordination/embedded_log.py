@@ -28,6 +28,7 @@ from quorumlog.ports import Executor
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.scheduler import Work
+from quorumlog.runtime.tasks import start_task
 from quorumlog.tables.rows import committed_batches
 
 
@@ -75,7 +76,7 @@ class EmbeddedTableLog:
         outcome = asyncio.get_running_loop().create_future()
         self._waiting.append((ticket, outcome))
         if self._flushing is None:
-            self._flushing = asyncio.create_task(self._flush())
+            self._flushing = start_task(self._flush())
         return outcome
 
     async def _flush(self) -> None:

@@ -63,7 +63,7 @@ from quorumlog.runtime.checks import many_records
 from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import shielded, start_task
 from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
@@ -527,7 +527,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
                 self._waiting_bytes = ByteSemaphore(0)
                 self._flushing = None
             self._check_loop()
-            closing = self._closing = self._loop.create_task(self._close())
+            closing = self._closing = start_task(self._close(), self._loop)
         elif not closing.done():
             self._check_loop()
         await shielded(closing)
@@ -582,7 +582,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._waiting.append(append)
         if self._flushing is None:
             # It starts in the next turn of the event loop, after all appends of this turn.
-            self._flushing = self._loop.create_task(self._flush_all())
+            self._flushing = start_task(self._flush_all(), self._loop)
         return append
 
     async def _flush_all(self) -> None:

@@ -4,7 +4,6 @@ Each call gets a native client with the credentials of its caller. The modules t
 imported at the first call, because most nodes never get one.
 """
 
-import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import aclosing
 from importlib import import_module
@@ -22,7 +21,7 @@ from quorumlog.gateway.member_stream import (
 )
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.runtime.pool import Pool
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 from quorumlog.runtime.threads import to_thread
 
 if TYPE_CHECKING:
@@ -110,12 +109,12 @@ class GatewayServices:
         """Let the members commit and leave. Call this while the node still serves calls."""
         self._is_closed = True
         await self._end_members(0.0)
-        await asyncio.gather(*(each.client.close() for each in self._sessions.items.values()))
+        await gather(*(each.client.close() for each in self._sessions.items.values()))
         await self._tasks.close()
 
     async def _end_members(self, grace_s: float) -> None:
         self._is_draining = True
-        await asyncio.gather(*(stream.drain(grace_s) for stream in self._members))
+        await gather(*(stream.drain(grace_s) for stream in self._members))
         await self._tasks.clean_up()
 
     async def _prepare(self, caller: Caller) -> Credentials:

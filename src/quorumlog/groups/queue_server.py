@@ -62,6 +62,7 @@ from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
+from quorumlog.runtime.tasks import TaskGroup
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
@@ -156,11 +157,11 @@ class QueueServer:
         self._dead_letters = DeadLetters(table, replica, topics)
         self._positions = PositionCheck(table, replica, topics)
         self._open: dict[str, _Open] = {}
-        self._tasks: asyncio.TaskGroup | None = None
+        self._tasks: TaskGroup | None = None
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as self._tasks:
+        async with TaskGroup() as self._tasks:
             moving = self._tasks.create_task(self._dead_letters.run())
             checking = self._tasks.create_task(self._positions.run())
             try:
@@ -453,7 +454,7 @@ class QueueServer:
     def _last_reset(self) -> Row | None:
         return self._replica.state.rows.get(keys.RESET.encode())
 
-    def _add_lanes(self, topic: str, queue: _Open, tasks: asyncio.TaskGroup) -> None:
+    def _add_lanes(self, topic: str, queue: _Open, tasks: TaskGroup) -> None:
         """Read the partitions that are new, and the dead letters once they are redriven."""
         table = self._replica.state
         layout = self._topics.layout(topic)
@@ -472,7 +473,7 @@ class QueueServer:
             queue.tasks.append(queue.loading)
 
     async def _load(
-        self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: asyncio.TaskGroup
+        self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: TaskGroup
     ) -> None:
         """Load the keys of new lanes, and start their readers."""
         replica = self._replica

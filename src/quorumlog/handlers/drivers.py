@@ -23,6 +23,7 @@ from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.handlers.timeouts import limited
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.tasks import start_task
 from quorumlog.runtime.unpatched import Empty, SimpleQueue
 
 _STOP_CHECK_S: Final = 0.05
@@ -51,7 +52,7 @@ async def work_in_tasks(
         invoke = partial(Call.run_async, handler=handler)
         runner = RecordRunner(source, invoke, options, stop, can_cancel=True)
         source.attach(runner, call_back)
-        stopping = asyncio.create_task((stop or asyncio.Event()).wait())
+        stopping = start_task((stop or asyncio.Event()).wait())
         stopping.add_done_callback(lambda _: runner.end())
         try:
             error = await runner.run()
@@ -169,7 +170,7 @@ class _ThreadWork:
         return self._task is None or self._task.done() or self._task.get_loop().is_closed()
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run())
+        self._task = start_task(self._run())
         self._task.add_done_callback(lambda _: self.caller.wake())
 
     def raise_error(self) -> None:

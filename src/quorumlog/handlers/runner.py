@@ -34,6 +34,7 @@ from quorumlog.handlers.read_ahead import ReadAhead
 from quorumlog.handlers.reports import Reports
 from quorumlog.handlers.source import Read, Source
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 
 _log = get_logger(__name__)
 
@@ -575,7 +576,7 @@ class RecordRunner:
                 self.end(error)
             self._notify()
 
-        task = asyncio.create_task(work, context=self._context.copy())
+        task = start_task(work, context=self._context.copy())
         task.add_done_callback(on_done)
         return task
 

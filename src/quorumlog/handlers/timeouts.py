@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 
@@ -64,7 +65,7 @@ async def _with_its_functions(handler: Handler, argument: object) -> object:
     except Exception:
         left = [end for awaited, end in functions.copy().items() if awaited.cancelled()]
         running = [asyncio.wrap_future(each) for each in left if not each.cancel()]
-        ended = asyncio.gather(*running, return_exceptions=True)
+        ended = gather(*running, return_exceptions=True)
         while (await asyncio.wait([ended], timeout=_WARNING_S))[1]:
             _log.warning("handler_thread_still_runs")
         raise

@@ -35,6 +35,7 @@ from quorumlog.log.format.batch import HEAD_CODEC_AT
 from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import gather, start_task
 from quorumlog.types import MAX_BATCH_BYTES, Start
 
 Place = Start | BeforeEnd
@@ -134,7 +135,7 @@ class Reading:
         found = list[Found]()
         for first in range(0, len(items), _PARALLEL):
             some = (self._find(*item, back) for item in items[first : first + _PARALLEL])
-            found += await asyncio.gather(*some)
+            found += await gather(*some)
         return dict(zip(places, found, strict=True))
 
     async def _find(self, partition: int, place: Place, back: int) -> Found:
@@ -255,7 +256,7 @@ class Reading:
             self._can_share = False
         waiters = self._waiters
         for partition in self.found.keys() - waiters.keys():
-            waiters[partition] = asyncio.create_task(self._next_end(partition))
+            waiters[partition] = start_task(self._next_end(partition))
         await asyncio.wait(waiters.values(), timeout=timeout_s, return_when="FIRST_COMPLETED")
         for partition in [at for at, waiter in waiters.items() if waiter.done()]:
             end = self._stops[partition] = waiters.pop(partition).result()

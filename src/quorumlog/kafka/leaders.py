@@ -22,6 +22,7 @@ from quorumlog.metadata.events import Change, PartitionAdded, PartitionRemoved
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.ports import MemberState
 from quorumlog.protocol.workers import machines_of
+from quorumlog.runtime.tasks import start_task
 from quorumlog.status.gossip_view import RUNNING, GossipView
 from quorumlog.status.reports.replica_states import ReplicaStates
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -111,7 +112,7 @@ class Leaders:
         """Take a new survey, or join the one that runs. If that is slow, a recent one has to do."""
         loop = asyncio.get_running_loop()
         if self._surveying is None or self._surveying.done():
-            self._surveying = loop.create_task(self._take_survey())
+            self._surveying = start_task(self._take_survey(), loop)
         surveying = self._surveying
         has_recent = loop.time() - self._surveyed_s < _SURVEY_AGE_S
         await asyncio.wait([surveying], timeout=_SURVEY_WAIT_S if has_recent else None)

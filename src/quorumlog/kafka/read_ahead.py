@@ -17,6 +17,7 @@ from quorumlog.broker.response_memory import (
     ResponseMemory,
 )
 from quorumlog.kafka.alarm import Alarm
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Buffer
 
 MIN_BYTES: Final = 64 * 1024
@@ -51,7 +52,7 @@ class ReadAhead:
         is_replay, self._replay_until_s = now_s < self._replay_until_s, now_s + KEEP_S
         if is_replay and size_bytes <= self._memory.room_for(self._hold.owner):
             self._hold.keep(size_bytes)
-            self._tasks = {key: asyncio.create_task(prepare()) for key, prepare in work.items()}
+            self._tasks = {key: start_task(prepare()) for key, prepare in work.items()}
             self._alarm.set(self._replay_until_s)
 
     def __bool__(self) -> bool:

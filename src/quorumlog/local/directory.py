@@ -72,6 +72,7 @@ from quorumlog.runtime.system import (
     descriptor_limit,
     shorten_switch_interval,
 )
+from quorumlog.runtime.tasks import start_task
 
 _CHECK_S: Final = 0.1
 """The interval at which a node checks that its directory and its sockets are still in place."""
@@ -410,7 +411,7 @@ class _Clients:
         if self.is_handing_over:
             return  # the end of the connection tells that the directory is free
         if self._sessions == {session}:
-            self._finishing = asyncio.create_task(self._finish())
+            self._finishing = start_task(self._finish())
         else:
             self._sessions -= {session}
             session.abort()

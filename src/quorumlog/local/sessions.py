@@ -37,6 +37,7 @@ from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.advice import read_only_refusal
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.runtime.tasks import start_task
 
 _log = get_logger(__name__)
 
@@ -116,7 +117,7 @@ class Session(Link):
                 raise ProtocolError(f"call {call} is open already")
             if kind == calls.OPEN:
                 self._streams[call] = Messages(self, call)
-            serving = asyncio.get_running_loop().create_task(self._serve(call, payload))
+            serving = start_task(self._serve(call, payload))
             if not serving.done():  # the program's loop may start its tasks eagerly
                 self._tasks[call] = serving
         elif kind == calls.CANCEL:

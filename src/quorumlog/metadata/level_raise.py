@@ -9,13 +9,13 @@ The *feature level* names the oldest release that can read what the cluster stor
 :mod:`.proposer` calls :func:`mark_directories` for each command that raises it.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from quorumlog.errors import QuorumlogError, UnsafeChange
 from quorumlog.metadata.levels import LEVELS
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.releases import Level, level_text, release_of
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 RequireLevel = Callable[[NodeId, Level, bool], Awaitable[None]]
@@ -58,7 +58,7 @@ async def mark_directories(metadata: MetadataState, level: Level, require: Requi
         # A first round without effect, so that no directory is marked while some node is down.
         for is_trial in (True, False):
             asked = (_objection(metadata, node, require(node, level, is_trial)) for node in nodes)
-            objections = "; ".join(filter(None, await asyncio.gather(*asked)))
+            objections = "; ".join(filter(None, await gather(*asked)))
             if objections:
                 advice = "start, upgrade or remove these nodes, and try again"
                 if marked or not is_trial:

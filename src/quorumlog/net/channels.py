@@ -18,6 +18,7 @@ from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.net.tls.shared_port import INNER_HOST, SharedPort
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 Options = tuple[tuple[str, int], ...]
@@ -358,7 +359,7 @@ class NodeChannel:
             self._replace(_LONGEST_CALL_S)
 
     def _replace(self, drain_s: float) -> None:
-        task = asyncio.create_task(_drain(self._channel, drain_s))
+        task = start_task(_drain(self._channel, drain_s))
         self._draining.add(task)
         task.add_done_callback(self._draining.discard)
         self._open()

@@ -10,7 +10,6 @@ new method needs no code here, and none in a transport. The transports are subcl
 ``PeerCalls``: gRPC in ``api/peers/calls.py``, and the simulated networks of the tests.
 """
 
-import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -23,6 +22,7 @@ from google.protobuf.message_factory import GetMessageClass
 from quorumlog.errors import InvariantViolation, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level, level_text
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 CALL_TIMEOUT_S: Final = 5.0
@@ -137,7 +137,7 @@ class PeerCalls(ABC):
                 return None
 
         asked = list(nodes)
-        replies = await asyncio.gather(*map(ask, asked))
+        replies = await gather(*map(ask, asked))
         return {
             node: reply for node, reply in zip(asked, replies, strict=True) if reply is not None
         }

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from quorumlog.errors import Closed
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import shielded, start_task
 
 
 class Lifecycle:
@@ -79,7 +79,7 @@ class Lifecycle:
                     return
                 self.stopped.clear()
             self.check()
-            acquiring = self._acquiring = asyncio.create_task(self._run_acquire())
+            acquiring = self._acquiring = start_task(self._run_acquire())
             try:
                 await asyncio.wait([acquiring])
                 self.check()
@@ -112,7 +112,7 @@ class Lifecycle:
         if self.is_running:
             self._affinity.check_loop(asyncio.get_running_loop())
         if self._ending is None:
-            self._ending = asyncio.create_task(self._close())
+            self._ending = start_task(self._close())
             self.stopped.set()
         await shielded(self._ending)
 

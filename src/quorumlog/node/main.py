@@ -22,6 +22,7 @@ from quorumlog.runtime.collector import tune_garbage_collector
 from quorumlog.runtime.heap import keep_freed_memory, limit_arenas
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.runtime.system import raise_descriptor_limit, shorten_switch_interval
+from quorumlog.runtime.tasks import start_task
 
 FAILED: Final = 1
 WRONG_CONFIGURATION: Final = 2
@@ -129,7 +130,7 @@ async def serve(
     tune_garbage_collector(asyncio.get_running_loop())
     await node.start()
     on_start(node)
-    waits = [asyncio.create_task(stop.wait()), asyncio.create_task(node.failed.wait())]
+    waits = [start_task(stop.wait()), start_task(node.failed.wait())]
     try:
         await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     finally:

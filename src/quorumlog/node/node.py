@@ -118,6 +118,7 @@ from quorumlog.runtime.system import (
     ThreadExecutor,
     descriptor_limit,
 )
+from quorumlog.runtime.tasks import as_future, gather, start_task
 from quorumlog.scalars import argument
 from quorumlog.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
 from quorumlog.tiering.registry import TOKEN_TAG
@@ -635,19 +636,17 @@ class Node(KeepsFormerNames):
         warn_if_exposed(self.config.listen, self._certificates, self.config.uses_tokens)
         tasks: list[asyncio.Task[None]] = []
         if self._certificates is not None:
-            tasks.append(asyncio.create_task(self._certificates.watch()))
+            tasks.append(start_task(self._certificates.watch()))
         return [
             *tasks,
-            asyncio.create_task(self._enter_cluster()),
-            asyncio.create_task(self._watch_other_clusters()),
-            asyncio.create_task(self._controller.watch.run()),
-            asyncio.create_task(self._metrics.problems.run()),
-            asyncio.create_task(self._report_health()),
-            asyncio.create_task(self._run_tables()),
-            asyncio.create_task(self._follow_level()),
-            asyncio.create_task(
-                check_own_address(self.node_id, self.address, self._calls.identify)
-            ),
+            start_task(self._enter_cluster()),
+            start_task(self._watch_other_clusters()),
+            start_task(self._controller.watch.run()),
+            start_task(self._metrics.problems.run()),
+            start_task(self._report_health()),
+            start_task(self._run_tables()),
+            start_task(self._follow_level()),
+            start_task(check_own_address(self.node_id, self.address, self._calls.identify)),
         ]
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
@@ -663,7 +662,7 @@ class Node(KeepsFormerNames):
         if self._closing is None:  # otherwise the failure says why it is closed
             self._lifecycle.check()
         events = (self._ready, self.failed, self._lifecycle.stopped)
-        waits = [asyncio.ensure_future(event.wait()) for event in events]
+        waits = [as_future(event.wait()) for event in events]
         try:
             done, _ = await asyncio.wait(
                 waits, timeout=argument(timeout_s), return_when=asyncio.FIRST_COMPLETED
@@ -694,7 +693,7 @@ class Node(KeepsFormerNames):
 
     async def _linger(self) -> None:
         if self.failure is None:
-            await asyncio.gather(self._await_successors(), self._server.gateway.drain())
+            await gather(self._await_successors(), self._server.gateway.drain())
 
     async def _await_successors(self) -> None:
         loop = asyncio.get_running_loop()
@@ -707,7 +706,7 @@ class Node(KeepsFormerNames):
     async def _leave_cluster(self) -> None:
         """Tell the other nodes that this one leaves, and hand its leaderships to them."""
         if self.failure is None:
-            leaving = asyncio.create_task(self._gossip.leave())
+            leaving = start_task(self._gossip.leave())
             await self._transfer_leaderships()
             await leaving
             # Other nodes may have returned leaderships before they knew that this node leaves.
@@ -796,7 +795,7 @@ class Node(KeepsFormerNames):
             _log.error("claim_not_saved", error=str(error))
         self._fail(refusal(claim, self._directory))
         # A program that embeds the node may not watch `failed`.
-        self._closing = asyncio.create_task(self.close())
+        self._closing = start_task(self.close())
 
     def _standing(self) -> Standing:
         controller, formed_ms = self._controller, self._bootstrap.identity.formed_ms

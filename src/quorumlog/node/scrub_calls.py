@@ -26,6 +26,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.repair.damage import Outlook
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, RaftGroupId
 
 MIN_BYTES_S: Final = 32 * 1024 * 1024
@@ -59,7 +60,7 @@ class ScrubCalls:
         if len(self._calls) >= _MAX_CALLS:
             raise Unavailable(f"this node runs {_MAX_CALLS} scrubs already: wait until one ends")
         call = _Call(self._host, self._controller, self._clock)
-        task = asyncio.create_task(call.run(request))
+        task = start_task(call.run(request))
         self._calls.add(call)
         try:
             while not task.done():

@@ -21,6 +21,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.runtime.tasks import start_task
 from quorumlog.runtime.threads import to_thread
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
@@ -142,7 +143,7 @@ class Scrubbing:
         self._schedules: dict[RaftGroupId, _Schedule] = {}
         self._idleness = idleness or Idleness()
         self._executor = ThreadExecutor(1)
-        self._task = asyncio.create_task(self._run()) if bytes_s else None
+        self._task = start_task(self._run()) if bytes_s else None
 
     async def close(self) -> None:
         """Stop, after the present read of 1 MiB at the latest. Can be called again."""

@@ -15,6 +15,7 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.node.ports.server import Health
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 
 _INTERVAL_S: Final = 0.25
 """How often the state is checked. It is sent only if it has changed, or the watchdog is due."""
@@ -44,7 +45,7 @@ class SupervisedNode(Node):
     def _begin(self) -> list[asyncio.Task[None]]:
         # close() cancels this task before it transfers the leaderships.
         reporting = report_to_systemd(self._environ, self._health)
-        return [*super()._begin(), asyncio.create_task(reporting)]
+        return [*super()._begin(), start_task(reporting)]
 
 
 async def report_to_systemd(environ: Mapping[str, str], health: Callable[[], Health]) -> None:

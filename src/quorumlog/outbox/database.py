@@ -28,6 +28,7 @@ from sqlalchemy.util import greenlet_spawn
 from quorumlog.errors import ConfigError
 from quorumlog.runtime.logger import error_text, text_of
 from quorumlog.runtime.sql_drivers import DriverSocket
+from quorumlog.runtime.tasks import start_task
 from quorumlog.runtime.unpatched import SimpleQueue
 
 if TYPE_CHECKING:
@@ -267,7 +268,7 @@ class _InTasks(_Link):
     _closed: "asyncio.Task[None]"
 
     def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
-        self._call = asyncio.create_task(greenlet_spawn(function), name=_NAME)
+        self._call = start_task(greenlet_spawn(function), name=_NAME)
         return self._call
 
     def close(self) -> "asyncio.Future[Any]":
@@ -275,7 +276,7 @@ class _InTasks(_Link):
             await asyncio.wait([self._call])
             await asyncio.wait([self.start(self._dispose)])
 
-        self._closed = asyncio.create_task(dispose())
+        self._closed = start_task(dispose())
         return self._closed
 
     def interrupt(self) -> None:

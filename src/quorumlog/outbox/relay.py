@@ -36,6 +36,7 @@ from quorumlog.protocol.names import OUTBOX_TABLE
 from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.scalars import argument
 
 _log = get_logger(__name__)
@@ -114,7 +115,7 @@ class AsyncRelay:
     async def __aenter__(self) -> Self:
         if self._task is not None:
             raise WrongContext("this relay is already running: create another one")
-        self._task = asyncio.create_task(self.run(), name=f"relay of {self._name}")
+        self._task = start_task(self.run(), name=f"relay of {self._name}")
         self._task.add_done_callback(self._report_end)
         return self
 

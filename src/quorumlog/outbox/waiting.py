@@ -34,7 +34,7 @@ from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.releases import EVENT_TIME_IN_CALL, EVENT_TIME_IN_TRANSACTION
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 
 _log = get_logger(__name__)
 
@@ -96,7 +96,7 @@ class Waiting:
         Raises:
             QuorumlogError: an error that does not depend on a topic.
         """
-        outcomes = await asyncio.gather(*map(self._check, topics))
+        outcomes = await gather(*map(self._check, topics))
         errors = {topic: error for topic, error in zip(topics, outcomes, strict=True) if error}
         for error in errors.values():
             if not isinstance(error, REJECTIONS) or error._is_lost_login:
@@ -148,7 +148,7 @@ class Waiting:
         while True:
             await asyncio.sleep(CHECK_S)
             for part in chunks(list(self.topics.items()), _CONCURRENT_CHECKS):
-                outcomes = await asyncio.gather(
+                outcomes = await gather(
                     *(self._check(topic, has_time=needs_level(known)) for topic, known in part)
                 )
                 for (topic, known), error in zip(part, outcomes, strict=True):

@@ -4,7 +4,6 @@ Usually they pass one check, in a thread if that needs the disk, and become one 
 each is checked from memory. Those that pass still share a batch, and the others are handled alone.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from quorumlog.partition.key_lookups import (
 )
 from quorumlog.partition.values import GroupedOutcome, KeyedAck
 from quorumlog.runtime.cached_reads import WouldBlock
+from quorumlog.runtime.tasks import gather
 
 
 @dataclass(slots=True)
@@ -73,7 +73,7 @@ class AppendGroup:
         handled = [] if acks is None else passed
         others = [number for number in range(len(self.appends)) if number not in handled]
         calls = (self.alone(self.appends[number]) for number in others)
-        running = asyncio.gather(*calls, return_exceptions=True)
+        running = gather(*calls, return_exceptions=True)
         outcomes: dict[int, GroupedOutcome] = {}
         try:
             if acks is not None:

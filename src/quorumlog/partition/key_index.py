@@ -55,6 +55,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached, peeking
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
+from quorumlog.runtime.tasks import start_task
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
@@ -666,7 +667,7 @@ class PartitionKeyIndex:
 
 def _start(work: Coroutine[None, None, None]) -> asyncio.Task[None] | None:
     """The task of ``work``. None: it has ended already, as an eager task can."""
-    task = asyncio.ensure_future(work)
+    task = start_task(work)
     return None if task.done() else task
 
 

@@ -22,6 +22,7 @@ from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import ExpectedVersions
 
 T = TypeVar("T")
@@ -163,7 +164,7 @@ class KeyLookups:
             following = self._following
             if following is None:
                 # In a task, because the cancellation of this call would not stop the thread.
-                following = asyncio.ensure_future(self._follow_in_thread())
+                following = start_task(self._follow_in_thread())
                 following.add_done_callback(retrieve_error)
                 if not following.done():  # the program's loop may start its tasks eagerly
                     self._following = following

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.ports import Executor
+from quorumlog.runtime.tasks import start_task
 
 
 class PositionFiles:
@@ -24,7 +25,7 @@ class PositionFiles:
         self._writers = {log: self._writers.get(log) or PositionWriter(log) for log in logs}
         self._due |= {log: None for log, writer in self._writers.items() if writer.is_due}
         if self._due and (self._task is None or self._task.done()):
-            self._task = asyncio.ensure_future(self._write())
+            self._task = start_task(self._write())
 
     async def close(self) -> None:
         self._writers = {}

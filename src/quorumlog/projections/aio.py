@@ -22,7 +22,7 @@ from quorumlog.projections.runner_base import Applied, RunnerBase, stopped
 from quorumlog.projections.session import Session
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import ThreadExecutor
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import as_future, shielded, start_task
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -101,7 +101,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     # -- the task of the runner ----------------------------------------------------------------
 
     def _start_task(self) -> asyncio.Task[None]:
-        self._task = asyncio.create_task(self._run(follow=True), name="quorumlog-projection")
+        self._task = start_task(self._run(follow=True), name="quorumlog-projection")
         self._task.add_done_callback(self._close_unopened)
         return self._task
 
@@ -139,7 +139,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     ) -> T:
         """Call ``function`` in the thread of the database. If this is cancelled, wait for the
         present transaction."""
-        running = asyncio.ensure_future(self._thread.run(partial(function, *arguments, **named)))
+        running = as_future(self._thread.run(partial(function, *arguments, **named)))
         try:
             return await shielded(running)
         except asyncio.CancelledError:

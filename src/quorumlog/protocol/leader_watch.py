@@ -21,7 +21,7 @@ from typing import Final, Protocol, Self
 from quorumlog.errors import OutcomeUnknown, PermissionDenied, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.calling_thread import client_time_s
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 
 TICK_S: Final = 0.25
 
@@ -284,7 +284,7 @@ class LeaderWatch:
             able = [each for each in able if each in questions] or able
             if able:
                 questions.setdefault(able[node.inquiries % len(able)], []).append(wait)
-        await asyncio.gather(*(self._ask(node, *question) for question in questions.items()))
+        await gather(*(self._ask(node, *question) for question in questions.items()))
 
     async def _ask(self, node: _Node, witness: str, waits: Sequence[Wait]) -> None:
         # The next inquiry asks again, and the calls themselves report lasting errors.

@@ -34,6 +34,7 @@ from quorumlog.replicated.messages import (
     encode_index,
 )
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import Index, NodeId
 
 T = TypeVar("T")
@@ -180,7 +181,7 @@ class LeaderRequests:
         if self._moved is None or self._moved.done():
             self._moved = asyncio.get_running_loop().create_future()
         moved = self._moved
-        call: asyncio.Future[Any] = asyncio.ensure_future(self._calls.propose(leader, request))
+        call: asyncio.Future[Any] = as_future(self._calls.propose(leader, request))
         self._forwarded.add(call)
         call.add_done_callback(self._forwarded.discard)
         try:

@@ -14,6 +14,7 @@ from quorumlog.replicated.messages import MEMBERS
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)
@@ -42,7 +43,7 @@ class Roster:
     async def poll(self) -> None:
         """Call all other nodes and note those that respond. This takes at most a second."""
         others = sorted(name for name in self._peers if name != self._node)
-        found = await asyncio.gather(*(self._announce_to(name) for name in others))
+        found = await gather(*(self._announce_to(name) for name in others))
         self._seen = {member.name: member for member in found if member is not None}
 
     def check_name(self, name: str) -> None:
@@ -82,7 +83,7 @@ class Roster:
         """Ask all other nodes for the members of the group. Only its leader responds; returns None
         if there is none. This takes at most a second."""
         others = (address for name, address in self._peers.items() if name != self._node)
-        answers = await asyncio.gather(*map(self._ask_members, others))
+        answers = await gather(*map(self._ask_members, others))
         return next((members for members in answers if members is not None), None)
 
     async def _ask_members(self, address: str) -> Members | None:

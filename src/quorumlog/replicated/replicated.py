@@ -51,6 +51,7 @@ from quorumlog.runtime.system import (
     absolute_path,
     has_free_descriptor,
 )
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -242,11 +243,11 @@ class Replicated:
         self._only_group = OneGroup()
         quarantine = QuarantineReconciler(self._host, self._only_group, self.config._log().keys)
         return [
-            *([asyncio.create_task(self._certificates.watch())] if self._certificates else []),
-            asyncio.create_task(self._enter_group()),
-            asyncio.create_task(self._run_trimming(self._trimming)),
-            asyncio.create_task(self._watch_others()),
-            asyncio.create_task(quarantine.run()),
+            *([start_task(self._certificates.watch())] if self._certificates else []),
+            start_task(self._enter_group()),
+            start_task(self._run_trimming(self._trimming)),
+            start_task(self._watch_others()),
+            start_task(quarantine.run()),
         ]
 
     def _wire(self, data: DataDirectory, calls: GrpcPeerCalls, executor: ThreadExecutor) -> None:
@@ -452,7 +453,7 @@ class Replicated:
     # -- joining the group ---------------------------------------------------------------------
 
     async def _enter_group(self) -> None:
-        polling = asyncio.create_task(self._poll_peers())
+        polling = start_task(self._poll_peers())
         try:
             identity = await self._bootstrap.run()
             polling.cancel()

@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeVar
 
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.runtime.calling_thread import is_in_loop
+from quorumlog.runtime.tasks import start_task
 
 K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")
@@ -180,7 +181,7 @@ class CallGroups(Generic[K, Q, R]):
             with suppress(Exception):
                 await self._send_group(key, group, _CROWDED_WAIT_S)
 
-        group.sender = loop.create_task(send())
+        group.sender = start_task(send(), loop)
         group.sender.add_done_callback(lambda _: self._end(key, group))
 
     async def _send_group(

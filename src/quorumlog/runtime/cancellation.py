@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from quorumlog.runtime.tasks import as_future
+
 T = TypeVar("T")
 
 
@@ -14,7 +16,7 @@ async def finish(work: Awaitable[T], then: Callable[[T], object] = lambda result
     A cancellation is raised after that, instead of an error of ``work`` or ``then``. Use this for
     work that cannot be cancelled, such as a thread that acquires a lock.
     """
-    running = asyncio.ensure_future(work)
+    running = as_future(work)
     cancelled: asyncio.CancelledError | None = None
     while not running.done():
         try:

@@ -17,6 +17,7 @@ from weakref import WeakSet
 from quorumlog.runtime.calling_thread import Latch
 from quorumlog.runtime.log_relay import HandlerGuard
 from quorumlog.runtime.loop_thread import LoopThread
+from quorumlog.runtime.tasks import start_task
 
 T = TypeVar("T")
 _Work = Coroutine[Any, Any, None]
@@ -88,14 +89,14 @@ class LoopTasks:
     def create(
         self, work: Coroutine[Any, Any, T], context: Context | None = None
     ) -> asyncio.Task[T]:
-        task = self.thread.loop.create_task(work, context=context)
+        task = start_task(work, self.thread.loop, context=context)
         if not self._owns_thread:
             self._tasks.add(task)
         return task
 
     def _begin_end(self, last: _Work, is_awaited: bool) -> None:
         if self._ending is None:
-            self._ending = asyncio.create_task(self._end(last, is_awaited))
+            self._ending = start_task(self._end(last, is_awaited))
 
     async def _end(self, last: _Work, is_awaited: bool) -> None:
         is_clean = False

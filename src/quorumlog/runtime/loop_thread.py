@@ -19,6 +19,7 @@ from quorumlog.runtime.calling_thread import Latch, call_soon_if_open, mark_loop
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.log_relay import HandlerGuard, relaying
 from quorumlog.runtime.program_end import at_program_end
+from quorumlog.runtime.tasks import gather
 from quorumlog.runtime.unpatched import original
 from quorumlog.signal_handlers import reraise_interruption
 
@@ -108,7 +109,7 @@ class LoopThread:
     async def close_generators(self) -> None:
         """As ``loop.shutdown_asyncgens``, after which the loop could not be reused."""
         closes = [generator.aclose() for generator in self._generators]
-        for error in await asyncio.gather(*closes, return_exceptions=True):
+        for error in await gather(*closes, return_exceptions=True):
             if isinstance(error, Exception):
                 self.report("an asynchronous generator has failed to close", error)
 

@@ -1,9 +1,15 @@
-"""Background tasks that end with their owner and log their failures; how to await or wake one."""
+"""How tasks are started, awaited and woken, and how they end with their owner.
+
+All tasks are started here. A task never begins before its starter has returned to the event loop,
+even if the program has installed an eager task factory. So the starter can store and register the
+task after it has started it.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, Final, TypeVar
+from contextvars import Context
+from typing import Any, Final, TypedDict, TypeVar, Unpack, cast
 
 from quorumlog.errors import QuorumlogError
 
@@ -11,6 +17,93 @@ _CLEANUP_S: Final = 1.0
 _RECOVERY_DELAY_S: Final = 0.05
 
 Value = TypeVar("Value")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+
+class _Options(TypedDict, total=False):
+    """Only those that are given are passed on, because a task factory need not accept any."""
+
+    name: str | None
+    context: Context | None
+
+
+def start_task(
+    work: Coroutine[Any, Any, Value],
+    loop: asyncio.AbstractEventLoop | None = None,
+    **options: Unpack[_Options],
+) -> "asyncio.Task[Value]":
+    """``asyncio.create_task``, but never eager. ``loop`` is the running one by default."""
+    if loop is None:
+        loop = asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        return loop.create_task(work, **options)
+    return _start_deferred(loop.create_task, work, options)
+
+
+def as_future(work: Awaitable[Value]) -> "asyncio.Future[Value]":
+    """``asyncio.ensure_future``, but never eager."""
+    if asyncio.isfuture(work):
+        return work
+    loop = asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        return asyncio.ensure_future(work, loop=loop)
+    return _start_deferred(loop.create_task, work, {})
+
+
+def _never_eager(function: _Function) -> _Function:
+    """This is a decorator so that the result keeps the overloaded types of ``function``."""
+
+    def call(*works: Awaitable[Any], **options: Any) -> Any:
+        if asyncio.get_running_loop().get_task_factory() is None:
+            return function(*works, **options)
+        return function(*map(as_future, works), **options)
+
+    return cast(_Function, call)
+
+
+gather: Final = _never_eager(asyncio.gather)
+
+
+class TaskGroup(asyncio.TaskGroup):
+    """``asyncio.TaskGroup``, but never eager."""
+
+    def create_task(  # type: ignore[override]
+        self, work: Coroutine[Any, Any, Value], **options: Unpack[_Options]
+    ) -> "asyncio.Task[Value]":
+        if asyncio.get_running_loop().get_task_factory() is None:
+            return super().create_task(work, **options)
+        return _start_deferred(super().create_task, work, options)
+
+
+def _start_deferred(
+    create: Callable[..., "asyncio.Task[Value]"], work: Awaitable[Value], options: _Options
+) -> "asyncio.Task[Value]":
+    """Create a task with the program's task factory, which may be eager or may only trace."""
+    is_created = False
+
+    async def deferred() -> Value:
+        if not is_created:
+            # This puts the task where an ordinary one begins in the queue of the event loop.
+            await asyncio.sleep(0)
+        return await work
+
+    def close_work(_: object = None) -> None:
+        # If the task never reaches `work`, Python would warn that it was never awaited.
+        if isinstance(work, Coroutine):
+            work.close()
+
+    coroutine = deferred()
+    # Tracing libraries name their spans after the coroutine.
+    coroutine.__qualname__ = getattr(work, "__qualname__", type(work).__qualname__)  # type: ignore[attr-defined]
+    try:
+        task = create(coroutine, **options)
+    except RuntimeError:  # the task group or the event loop has ended
+        coroutine.close()
+        close_work()
+        raise
+    is_created = True
+    task.add_done_callback(close_work)
+    return task
 
 
 class Tasks:
@@ -27,7 +120,7 @@ class Tasks:
         self, coroutine: Coroutine[Any, Any, Any], name: str, *, is_cleanup: bool = False
     ) -> "asyncio.Task[Any]":
         """Start a task. With ``is_cleanup``, :meth:`clean_up` waits a moment for it."""
-        task = asyncio.get_running_loop().create_task(coroutine, name=name)
+        task = start_task(coroutine, name=name)
         self._tasks[task] = is_cleanup
         task.add_done_callback(self._done)
         return task
@@ -57,7 +150,7 @@ class Tasks:
         while tasks := [task for task in self._tasks if task is not current]:
             for task in tasks:
                 task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await gather(*tasks, return_exceptions=True)
             # Since Python 3.12, gather() returns at once if all have ended. Their callbacks may
             # not have run yet, and never would while this loop waits for them.
             for task in tasks:
@@ -92,7 +185,7 @@ def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":
     This is ``asyncio.shield``, except that the one of Python 3.14 logs a traceback for each error
     that a cancelled caller has missed, even if others handle it.
     """
-    inner = asyncio.ensure_future(work)
+    inner = as_future(work)
     if inner.done():
         return inner
     outer: asyncio.Future[Value] = inner.get_loop().create_future()
@@ -115,12 +208,12 @@ def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":
 
 
 @asynccontextmanager
-async def together() -> AsyncIterator[asyncio.TaskGroup]:
+async def together() -> AsyncIterator[TaskGroup]:
     """Yield a task group that raises one of its errors instead of an ``ExceptionGroup``, so that
     callers can catch it by its type. An unexpected error is preferred to one of quorumlog or of the
     system."""
     try:
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             yield tasks
     except ExceptionGroup as errors:
         _, bugs = errors.split((QuorumlogError, OSError))

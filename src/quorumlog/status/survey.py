@@ -25,7 +25,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import shielded, start_task
 from quorumlog.status.reports.held_back import HeldBack
 from quorumlog.status.reports.led_groups import LedGroup, LedGroups, led_groups_of
 from quorumlog.status.reports.replica_states import (
@@ -195,7 +195,7 @@ class GroupSurvey:
         now = asyncio.get_running_loop().time()
         recent = self._recent
         if recent is None or now - recent.began_s >= RECENT_S or recent.next_group != next_group:
-            task = asyncio.create_task(self.replica_states((), nodes))
+            task = start_task(self.replica_states((), nodes))
             recent = self._recent = _SharedSurvey(now, next_group, task)
         return await shielded(recent.task)
 

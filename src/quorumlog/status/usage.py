@@ -19,6 +19,7 @@ from quorumlog.partition.uploaded import catalog_of
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.status.reports.usage import HANGING_FLUSH_S, DiskFault, Usage, usage_of
 from quorumlog.status.room import DiskRoom, moving_partitions
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -61,7 +62,7 @@ class UsageSurvey:
         named by the Raft group of its first partition.
         """
         others = [node for node in nodes if node != self._node_id]
-        replies, reports = await asyncio.gather(
+        replies, reports = await gather(
             self._calls.ask_nodes("Usage", peer_pb2.UsageRequest(topic=topic), others),
             self._own_report(nodes, topic),
         )
@@ -95,7 +96,7 @@ class UsageSurvey:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(_TIMEOUT_S):
-                await asyncio.gather(*map(ask, nodes))
+                await gather(*map(ask, nodes))
         return DiskRoom(moving_partitions(metadata), reports).pick
 
     async def _own_report(
@@ -112,7 +113,7 @@ class UsageSurvey:
         second."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy())
-            self._reading = asyncio.ensure_future(self._host.executor.run(read))
+            self._reading = as_future(self._host.executor.run(read))
             # After a timeout, no caller may be left to retrieve the error.
             self._reading.add_done_callback(lambda done: done.cancelled() or done.exception())
         reading = self._reading

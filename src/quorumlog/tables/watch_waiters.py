@@ -14,6 +14,7 @@ from copy import copy
 
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol import table_limits as limits
+from quorumlog.runtime.tasks import start_task
 from quorumlog.tables.events import Events
 from quorumlog.tables.ports import TableLog
 
@@ -46,7 +47,7 @@ class WatchWaiters:
         loop = asyncio.get_running_loop()
         if self._following is None or self._following.done():
             self._revision = revision
-            self._following = loop.create_task(self._follow())
+            self._following = start_task(self._follow(), loop)
         changed: asyncio.Future[int] = loop.create_future()
         self._waiting[changed] = None
         self._selectors.add(keys, changed)

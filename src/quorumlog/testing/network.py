@@ -14,6 +14,7 @@ from typing import cast
 from quorumlog.discovery.sockets import bind_pair, bound_address
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.node.main import loop_factory
+from quorumlog.runtime.tasks import start_task
 from quorumlog.testing.messages import Routes, receive_request
 from quorumlog.testing.ports import HOST, text_of
 
@@ -188,7 +189,7 @@ class _AcceptedEnd(_End):
         # A new connection needs both directions.
         both = {self._direction, self._direction[::-1]}
         if self._connecting is None and not self._network.cuts & both:
-            self._connecting = asyncio.get_running_loop().create_task(self._connect())
+            self._connecting = start_task(self._connect())
         super().update()
 
     async def _connect(self) -> None:

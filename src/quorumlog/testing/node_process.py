@@ -1,6 +1,5 @@
 """The process of one node of a test cluster."""
 
-import asyncio
 import contextlib
 import os
 import socket
@@ -11,6 +10,7 @@ from quorumlog.net import channels
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.main import run
 from quorumlog.node.node import Node
+from quorumlog.runtime.tasks import start_task
 from quorumlog.testing.messages import Inherited, Routes, encode
 
 
@@ -39,6 +39,6 @@ def run_node(
             reports.sendall(encode("ready"))
 
     def on_start(node: Node) -> None:
-        tasks.append(asyncio.create_task(report(node)))
+        tasks.append(start_task(report(node)))
 
     return run(config, on_start=on_start)

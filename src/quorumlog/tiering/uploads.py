@@ -67,7 +67,7 @@ from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import Tasks, together
+from quorumlog.runtime.tasks import TaskGroup, Tasks, together
 from quorumlog.tiering.holders import Holders
 from quorumlog.tiering.registry import Registry
 from quorumlog.tiering.small_uploads import SmallUploads
@@ -488,7 +488,7 @@ class UploadReconciler:
 
     async def _start_upload(
         self,
-        uploads: asyncio.TaskGroup,
+        uploads: TaskGroup,
         replica: Replica,
         catalog: Catalog,
         folder: str,

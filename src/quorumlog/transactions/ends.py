@@ -27,6 +27,7 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.transaction_keys import Ending, Target
 from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.transactions import pending_offsets
 from quorumlog.transactions.pending_offsets import TransactionKey
 from quorumlog.types import RaftGroupId
@@ -157,7 +158,7 @@ class Ends:
     # -- receiving -----------------------------------------------------------------------------
 
     async def serve(self, request: pb.EndTransactionsRequest) -> pb.EndTransactionsResponse:
-        results = await asyncio.gather(*map(self._result_of, request.targets))
+        results = await gather(*map(self._result_of, request.targets))
         return pb.EndTransactionsResponse(results=results)
 
     async def _result_of(self, message: pb.TargetEnds) -> pb.TargetResult:

@@ -5,7 +5,6 @@ FastStream passes each publication through its middlewares as a *command*, and t
 correlation id and reply topic into headers, and waits until the records are committed.
 """
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -20,6 +19,7 @@ from faststream.response.response import BatchPublishCommand
 from quorumlog import NotFound, Producer, QuorumlogError, RecordData
 from quorumlog.client.models import RecordMetadata
 from quorumlog.protocol.job_headers import DELAY_MS, DELIVER_AT_MS, deliver_after
+from quorumlog.runtime.tasks import gather
 from quorumlog.scalars import event_time_in_ms
 from quorumlog_faststream import message
 from quorumlog_faststream.config import QuorumlogConfig
@@ -163,7 +163,7 @@ class QuorumlogProducer:
                         timestamp=each.timestamp,
                     )
                 )
-            sent = await asyncio.gather(*futures)
+            sent = await gather(*futures)
         except NotFound:
             # A producer does not continue with a topic that was created again.
             if self._producers.get(cmd.destination) is producer:

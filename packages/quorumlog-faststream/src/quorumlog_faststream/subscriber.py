@@ -33,6 +33,7 @@ from quorumlog.client.routing.retry import can_retry
 from quorumlog.handlers.failures import postponement
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
+from quorumlog.runtime.tasks import gather, start_task
 from quorumlog.scalars import argument
 from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
@@ -145,7 +146,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         self._stopping = asyncio.Event()
         self._post_start()
         if self.calls:
-            self._task = asyncio.create_task(self._run(), name=f"subscriber of {self.topic}")
+            self._task = start_task(self._run(), name=f"subscriber of {self.topic}")
 
     async def stop(self) -> None:
         """Wait for the handlers up to ``graceful_timeout``, cancel the rest, and leave."""
@@ -221,12 +222,10 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             try:
                 if (source := self._source) is None:
                     # As a loop, so that `stop` does not wait for a cluster that is down.
-                    await self._run_loops([asyncio.create_task(self._reopen())])
+                    await self._run_loops([start_task(self._reopen())])
                 else:
                     count = self._options.max_workers
-                    await self._run_loops(
-                        [asyncio.create_task(self._work(source)) for _ in range(count)]
-                    )
+                    await self._run_loops([start_task(self._work(source)) for _ in range(count)])
             except Exception as error:
                 self._report("Reading has failed, and is tried again", error)
                 # Without a group or a queue, only the open source knows where to continue.
@@ -244,7 +243,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         loop when its handler has ended.
         """
         self._loops = loops
-        outcomes = await asyncio.gather(*loops, return_exceptions=True)
+        outcomes = await gather(*loops, return_exceptions=True)
         self._loops = []
         for outcome in outcomes:
             if isinstance(outcome, Exception):
@@ -257,7 +256,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
             caller = cast("asyncio.Task[None]", asyncio.current_task())
             self._busy.add(task)
             # In a task of its own, so that its context variables do not reach the next record.
-            handling = asyncio.create_task(self._handle(delivery))
+            handling = start_task(self._handle(delivery))
             self._handling.add(handling)
             try:
                 await handling

@@ -37,7 +37,7 @@ from quorumlog.protocol.names import STAGED
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.host import GroupHost
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import as_future, shielded
 from quorumlog.status.safety import names_of
 from quorumlog.tiering.registry import Registry
 from quorumlog.types import RaftGroupId
@@ -83,7 +83,7 @@ class Staging:
         """
         write = partial(self._write_files, group, origin, batches, state, is_last)
         # The lock must be held as long as the executor writes, also if the caller gives up.
-        task = asyncio.ensure_future(self._write(group, write))
+        task = as_future(self._write(group, write))
         # If the caller has given up, this takes the task's error, so that asyncio does not log it.
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(task)

@@ -40,6 +40,7 @@ from quorumlog.partition.values import Fetch
 from quorumlog.partition.watchers import Watcher, Watchers
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.runtime.tasks import start_task
 
 _PAUSE_PER_READER_S: Final = 0.001
 _MAX_PAUSE_S: Final = 0.02
@@ -313,7 +314,7 @@ class SharedTails(Generic[T]):
                 self._deliver(tail, fetch, encoded, led)
 
     def _make_busy(self, tail: Tail[T], fetch: Fetch | None) -> None:
-        tail.task = asyncio.create_task(self._serve_slowly(tail, fetch), name="tail")
+        tail.task = start_task(self._serve_slowly(tail, fetch), name="tail")
 
     async def _serve_slowly(self, tail: Tail[T], fetch: Fetch | None) -> None:
         """``fetch`` is what the pass has read."""

@@ -9,6 +9,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, plural, print_json, print_line, print_note
+from quorumlog.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -37,7 +38,7 @@ def scrub(context: CliContext, topics: tuple[str, ...], node: str | None) -> int
 
     async def work(client: "AsyncClient") -> "ScrubReport":
         running = ClusterScrub(client, topics, node)
-        progress = asyncio.create_task(_show_progress(running.report, context.json))
+        progress = start_task(_show_progress(running.report, context.json))
         try:
             return await running.run()
         finally:

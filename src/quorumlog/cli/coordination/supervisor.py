@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.coordination.job import SUSPENDING_SIGNALS, Job
 from quorumlog.cli.output import print_error
+from quorumlog.runtime.tasks import as_future
 
 if TYPE_CHECKING:
     from quorumlog.coordination import AsyncHeldLock
@@ -45,7 +46,7 @@ class Supervisor:
         """Return the exit code that ``work`` returns. A signal N that arrives while no command runs
         cancels ``work``, and gives 128 + N."""
         loop = asyncio.get_running_loop()
-        task = asyncio.ensure_future(work())
+        task = as_future(work())
         numbers = [
             number
             for number in (*_ENDING_SIGNALS, *_OTHER_SIGNALS, signal.SIGWINCH)

@@ -47,6 +47,7 @@ from quorumlog.node.config import PREFIX, load_config
 from quorumlog.permissions.tokens import VARIABLE, bearer, chosen_token
 from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.runtime.tasks import gather
 
 MAX_TEXT_BYTES: Final = 16 * 1024 * 1024
 """Of one log, and of the metrics of one node."""
@@ -204,7 +205,7 @@ class _Survey:
                 async with asyncio.timeout(limit_s + _GRACE_S):
                     self._bundle.parts[name] = await part
 
-        await asyncio.gather(*(add(*part) for part in parts.items()))
+        await gather(*(add(*part) for part in parts.items()))
 
     async def _status(self) -> Any:
         status = await self._client.cluster_status()

@@ -32,6 +32,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 
 T = TypeVar("T")
 
@@ -417,7 +418,7 @@ class AdminClient:
         # This client may reach nodes that the first one cannot reach.
         named = (node.address for node in info.nodes if node.id != info.node_id and node.address)
         addresses = list(dict.fromkeys([*self._nodes.servers, *named]))[:MAX_STATUS_NODES]
-        others = await asyncio.gather(*(self._status_of(address) for address in addresses))
+        others = await gather(*(self._status_of(address) for address in addresses))
         answers = [info, *(other for other in others if other is not None)]
         same = [each for each in answers if each.cluster_id == info.cluster_id]
         return max(same, key=_completeness)

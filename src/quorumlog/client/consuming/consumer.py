@@ -41,6 +41,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
+from quorumlog.runtime.tasks import gather
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 
@@ -286,7 +287,7 @@ class Consumer(StandaloneSource[V]):
             starts = {**starts, **committed}
         seeks = {at: start for at, start in self._seeks.items() if at in starts}
         starts = {**starts, **seeks}
-        offsets, ends = await asyncio.gather(self._find_all(starts), self._find_ends(starts))
+        offsets, ends = await gather(self._find_all(starts), self._find_ends(starts))
         for partition in seeks:
             del self._seeks[partition]
         self._ends.update(ends)

@@ -19,6 +19,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
@@ -291,7 +292,7 @@ class FetchCalls:
                 return offsets, found
 
             answers = await self.list_all(topic, layout, "earliest")
-            counted = await asyncio.gather(*(count(*each) for each in answers.items()))
+            counted = await gather(*(count(*each) for each in answers.items()))
             return dict(zip(answers, counted, strict=True))
 
         return await self._leader_calls.in_one_topic(

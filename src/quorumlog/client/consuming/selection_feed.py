@@ -35,7 +35,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import Tasks, Wakeup
+from quorumlog.runtime.tasks import Tasks, Wakeup, start_task
 from quorumlog.types import VersionedRecord
 
 MAX_UNREAD_BYTES: Final = 256 * 1024
@@ -274,7 +274,7 @@ class Feed:
             )
             connection = self._services.nodes.connection(address)
             stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
-            sending = asyncio.create_task(self._send(stream))
+            sending = start_task(self._send(stream))
             try:
                 while await self._receive(stream, address):
                     has_responded = True

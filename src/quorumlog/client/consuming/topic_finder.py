@@ -32,6 +32,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import DEAD_LETTERS, SNAPSHOTS, check_topic_name
 from quorumlog.protocol.topic_id import is_newer, text_of
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 
@@ -105,7 +106,7 @@ class TopicFinder:
             if listed.get(name) != known.get(name) and not self.is_denied(name)
         ]
         for first in range(0, len(changed), _PARALLEL_CALLS):
-            await asyncio.gather(*map(self.check, changed[first : first + _PARALLEL_CALLS]))
+            await gather(*map(self.check, changed[first : first + _PARALLEL_CALLS]))
         return dict(sorted(self._found.items()))
 
     async def watch(

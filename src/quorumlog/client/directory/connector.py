@@ -42,6 +42,7 @@ from quorumlog.protocol.surroundings import Surroundings, Terms
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.program_end import is_program_ending
 from quorumlog.runtime.system import SystemDisk, lock_file
+from quorumlog.runtime.tasks import start_task
 
 _POLL_S: Final = 0.01
 _PATIENT_POLLS: Final = 30
@@ -107,7 +108,7 @@ class _Directory:
         """Connect ``link`` to the node, and return when that connection has ended. The
         ``LocalConnector`` calls this for each new link."""
         link.describe_node = self._describe
-        waking = asyncio.create_task(self._keep_awake(link))
+        waking = start_task(self._keep_awake(link))
         try:
             connection = await self._connect()
             await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)

@@ -42,6 +42,7 @@ from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.quoting import command_line
 from quorumlog.runtime.calling_thread import enter_loop
+from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.scalars import MAX_TIME_MS
 from quorumlog.types import (
     LOSS_JUMP,
@@ -415,8 +416,8 @@ class TopicReader:
         if wait:
             wait_s = inf if timeout_s is None else max(timeout_s, 0.0)
         read = self._read_selected if wait and self._selectors else self._read
-        reading = asyncio.ensure_future(read(self._place, wait_s))
-        closing = asyncio.ensure_future(self._closed.wait())
+        reading = as_future(read(self._place, wait_s))
+        closing = as_future(self._closed.wait())
         self._is_reading = True
         try:
             await asyncio.wait((reading, closing), return_when=asyncio.FIRST_COMPLETED)
@@ -426,7 +427,7 @@ class TopicReader:
             self._is_reading = False
             if self._is_released or self._closed.is_set():
                 self.release()
-            await asyncio.gather(reading, closing, return_exceptions=True)
+            await gather(reading, closing, return_exceptions=True)
         if not reading.cancelled():
             records, self._place = reading.result()
             if records:

@@ -75,6 +75,7 @@ from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start, count_without_losses, without_losses
 
 Kind = Literal["consumer", "queue"]
@@ -179,7 +180,7 @@ class Group:
                 del sources[1:]  # dead letters are only in partition 0
             for first in range(0, len(sources), PARALLEL_CALLS):
                 some = sources[first : first + PARALLEL_CALLS]
-                partitions += await asyncio.gather(
+                partitions += await gather(
                     *(self._describe(kind, stored, layout, source, end, bucket) for source in some)
                 )
             if kind == "queue" and end is None:

@@ -40,6 +40,7 @@ from quorumlog.handlers.timeouts import late_message
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.runtime.metrics import Histogram
+from quorumlog.runtime.tasks import start_task
 from quorumlog.tracing import hooks
 
 _log = get_logger(__name__)
@@ -111,9 +112,9 @@ class JobRunner(Generic[J]):
         self._loop = asyncio.get_running_loop()
         for _ in range(self._options.concurrency):
             self._start()
-        self._ends = [asyncio.create_task(event.wait()) for event in stops]
+        self._ends = [start_task(event.wait()) for event in stops]
         # Only a cancellation ends this one, so it also shows a shutdown during the grace period.
-        self._ends.append(asyncio.create_task(asyncio.Event().wait()))
+        self._ends.append(start_task(asyncio.Event().wait()))
         try:
             await asyncio.wait(self._ends, return_when=asyncio.FIRST_COMPLETED)
             self._shutdown.begin(self._options.grace_s)
@@ -145,7 +146,7 @@ class JobRunner(Generic[J]):
 
     def _start(self) -> None:
         context = self._context.copy()
-        self._tasks[self._loop.create_task(self._serve(context), context=context)] = None
+        self._tasks[start_task(self._serve(context), self._loop, context=context)] = None
 
     def _fail(self, error: BaseException) -> None:
         if self._error is None:

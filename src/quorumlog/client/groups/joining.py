@@ -58,6 +58,7 @@ from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import as_future, gather, start_task
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
@@ -103,13 +104,13 @@ class GroupServices:
 
     async def close(self) -> None:
         """Let all members leave. Those that cannot in time lose their leases later."""
-        if closing := [asyncio.ensure_future(member.close()) for member in list(self.members)]:
+        if closing := [as_future(member.close()) for member in list(self.members)]:
             try:
                 await asyncio.wait(closing, timeout=_CLOSE_S)
             finally:
                 for task in closing:
                     task.cancel()
-                await asyncio.gather(*closing, return_exceptions=True)
+                await gather(*closing, return_exceptions=True)
 
     @property
     def metrics(self) -> Recorder | None:
@@ -197,7 +198,7 @@ async def join_again(
     report: Callable[[Unavailable], None],
 ) -> None:
     """Try until ``join_once`` returns or fails for good. Call ``report`` every ``timeout_s``."""
-    reporting = asyncio.create_task(_report_outage(services, group, timeout_s, report))
+    reporting = start_task(_report_outage(services, group, timeout_s, report))
     try:
         while True:
             await asyncio.sleep(RETRY_S)

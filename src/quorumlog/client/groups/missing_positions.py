@@ -33,7 +33,6 @@ table, where a *source* names the partition. ``start`` is the consumer's option 
 A *tool* is a client of Kafka that commits without being a member, for example to reset offsets.
 """
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -55,6 +54,7 @@ from quorumlog.errors import ComparisonFailed
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import decode_note, marks_placeholder, note_key
 from quorumlog.protocol.group_keys import Source
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import Start
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -158,7 +158,7 @@ class MissingPositions:
         offsets: list[int] = []
         for first in range(0, len(sources), PARALLEL_CALLS):
             some = sources[first : first + PARALLEL_CALLS]
-            offsets += await asyncio.gather(*(self._offset(each, starts) for each in some))
+            offsets += await gather(*(self._offset(each, starts) for each in some))
         for first in range(0, len(sources), PARTITIONS_PER_WRITE):
             transaction = self._table.transaction().if_held(self._lease)
             for index in range(first, min(first + PARTITIONS_PER_WRITE, len(sources))):

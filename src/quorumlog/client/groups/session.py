@@ -34,6 +34,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 
 _log = get_logger(__name__)
 
@@ -308,7 +309,7 @@ class Session:
             if outputs.watch is not None and outputs.watch.failures:
                 job_id = self.group, self._topic, partition, is_redriven, offsets[0]
                 judging[outputs] = self.outputs.strays.judge(outputs.watch, job_id)
-        for outputs, verdict in zip(judging, await asyncio.gather(*judging.values()), strict=True):
+        for outputs, verdict in zip(judging, await gather(*judging.values()), strict=True):
             if verdict is not None:
                 call.losses[outputs] = verdict
 

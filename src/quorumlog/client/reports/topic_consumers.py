@@ -29,6 +29,7 @@ from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import first_group_of, parse_topic_id
+from quorumlog.runtime.tasks import gather
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -80,7 +81,7 @@ async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> Topi
     counts = None
     with suppress(TimeoutError):
         async with asyncio.timeout(TIMEOUT_S):
-            await asyncio.gather(search.find_groups(), search.find_checkpoints())
+            await gather(search.find_groups(), search.find_checkpoints())
     if search.found:
         # After the positions, so that none is beyond the end.
         with suppress(QuorumlogError, TimeoutError):
@@ -142,9 +143,7 @@ class _Search:
             self.missing += len(readable)
             if len(groups) <= MAX_GROUPS:
                 self.missing -= 1  # the list of groups is complete
-            await asyncio.gather(
-                *(self._read(name, groups[name], stored_in[name]) for name in readable)
-            )
+            await gather(*(self._read(name, groups[name], stored_in[name]) for name in readable))
 
     async def _readable(self, groups: Sequence[str]) -> list[str]:
         """Return the groups that the caller may read. Just trying them would put each refusal into

@@ -49,6 +49,7 @@ from quorumlog.protocol.releases import EVENT_TIME_IN_CALL
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import client_time_s, enter_loop, is_in_loop
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import MAX_LISTED_PARTITIONS
 
 T = TypeVar("T")
@@ -314,7 +315,7 @@ class LeaderCalls:
         async def ask_all(requests: Sequence[Sequence[int]]) -> None:
             for first in range(0, len(requests), PARALLEL_CALLS):
                 some = requests[first : first + PARALLEL_CALLS]
-                await asyncio.gather(*(ask_for(*each) for each in some))
+                await gather(*(ask_for(*each) for each in some))
 
         groups: dict[Hashable, list[int]] = {}
         for partition, question in questions.items():

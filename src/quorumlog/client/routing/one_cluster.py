@@ -25,6 +25,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import not_sent
 from quorumlog.quoting import shell_word
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 
 GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 
@@ -161,7 +162,7 @@ class OneCluster:
             now_s = loop.time()
             deadline_s = min(deadline_s, now_s + max(wait_s, now_s - began_s))
 
-        tasks = [asyncio.create_task(ask(address)) for address in addresses]
+        tasks = [start_task(ask(address)) for address in addresses]
         try:
             pending = set(tasks)
             while pending and loop.time() < deadline_s:

@@ -15,6 +15,7 @@ from quorumlog.net.peer_calls import Introduction
 from quorumlog.ports import Clock
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 
 MAX_CHECKS: Final = 8
 """Addresses that are asked in one call; the others follow in the next one. Gossip can contain
@@ -97,7 +98,7 @@ class ClaimCheck:
         due = [claim for claim in claims if self._due_s(claim) <= now]
         # New claims first, then the longest wait: many false claims must not delay a true one.
         due = sorted(due, key=self._due_s)[:MAX_CHECKS]
-        reasons = await asyncio.gather(
+        reasons = await gather(
             *(objection_to(claim, self._cluster_id, self._identify) for claim in due)
         )
         for claim, reason in zip(due, reasons, strict=True):

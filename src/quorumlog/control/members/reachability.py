@@ -15,7 +15,6 @@ A node without free file descriptors does the same. It accepts no connections an
 others for their results, but it detects this itself.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -27,6 +26,7 @@ from quorumlog.ports import Clock
 from quorumlog.protocol.workers import machine_of, machines_of
 from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 MAX_PROBES: Final = 8
@@ -232,7 +232,7 @@ class Reachability:
                 probe.next_at = min(probe.next_at, now)  # the rest has ended
         due = [node for node, probe in self._probes.items() if probe.next_at <= now]
         due = sorted(due, key=lambda node: (self._probes[node].next_at, node))[:MAX_PROBES]
-        await asyncio.gather(*(self._probe(node, self._probes[node]) for node in due))
+        await gather(*(self._probe(node, self._probes[node]) for node in due))
         self._evaluate(peers)
 
     def _report_full(self, now: float) -> None:

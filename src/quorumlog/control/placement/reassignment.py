@@ -38,6 +38,7 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 
@@ -320,7 +321,7 @@ class ReassignmentReconciler:
     def _report(self, moved: list[metadata_pb2.ReplicasMoved.Moved]) -> None:
         """Send a report, unless another one is under way. The next one contains the rest."""
         if moved and self._reporting is None:
-            self._reporting = asyncio.create_task(self._send_report(moved[:MAX_REPORTED]))
+            self._reporting = start_task(self._send_report(moved[:MAX_REPORTED]))
 
     async def _send_report(self, moved: list[metadata_pb2.ReplicasMoved.Moved]) -> None:
         keys = {

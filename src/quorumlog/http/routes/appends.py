@@ -40,6 +40,7 @@ from quorumlog.log.format.record_cut import MAX_TIME_BYTES
 from quorumlog.log.format.records import content_size
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import gather
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import RecordData
 
@@ -241,7 +242,7 @@ async def _produce_in(
                     futures.append(run.acknowledged)
         except QuorumlogError as error:
             failures.append(error)
-        outcomes = await asyncio.gather(*futures, return_exceptions=True)
+        outcomes = await gather(*futures, return_exceptions=True)
     runs = [outcome for outcome in outcomes if isinstance(outcome, RunMetadata)]
     failures += (outcome for outcome in outcomes if isinstance(outcome, BaseException))
     if not failures:

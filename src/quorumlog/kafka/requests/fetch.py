@@ -59,6 +59,7 @@ from quorumlog.partition.leader import LedPartition
 from quorumlog.partition.values import At, Fetch, Isolation
 from quorumlog.permissions.rules import READ
 from quorumlog.runtime.scheduler import Work, defer_if_long, scheduler_of_loop
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Buffer
 
 _MAX_DOWNLOADS: Final = 8
@@ -559,7 +560,7 @@ class _Passes:
                 )
                 if is_on_disk and key not in self._early_reads:
                     reading = self._stored(topic, asked.partition, offset, max_bytes)
-                    self._early_reads[key] = asyncio.create_task(reading)
+                    self._early_reads[key] = start_task(reading)
 
     async def _stored(
         self, topic: str, partition: int, offset: int, max_bytes: int, check_bodies: bool = False
@@ -632,7 +633,7 @@ class _Passes:
     async def _start(
         self, read: _Read, work: Coroutine[Any, Any, Fetch], *, is_download: bool = False
     ) -> Fetch | None:
-        read.task = asyncio.create_task(work)
+        read.task = start_task(work)
         read.task.add_done_callback(lambda _: self._session.wake())
         if is_download:
             self._downloads.add(read.task)

@@ -45,6 +45,7 @@ from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
 from quorumlog.runtime.program_end import at_program_end, is_program_ending
 from quorumlog.runtime.system import SystemClock, SystemDisk, descriptor_limit, require_posix
+from quorumlog.runtime.tasks import gather
 
 _EXIT_S: Final = 5.0
 """How long the end of the program waits for its nodes. The others recover as after a crash."""
@@ -196,7 +197,7 @@ async def _stop_directories() -> None:
     """Stop the nodes of all directories. Those of ``memory:NAME`` have nothing to save."""
     nodes = node_thread().nodes
     directories = [node for key, node in nodes.items() if isinstance(key, str | DirectoryAddress)]
-    await asyncio.gather(*(node.stop() for node in directories))
+    await gather(*(node.stop() for node in directories))
 
 
 def _stop_at_exit() -> None:

@@ -32,6 +32,7 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.tasks import start_task
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import MAX_VERSION
 
@@ -195,7 +196,7 @@ class InProcessNode:
         opened = self._open
         self._open = None
         if opened is not None and opened.keeps_data and may_write:
-            self._finishing = asyncio.create_task(opened.node.finish_due_work())
+            self._finishing = start_task(opened.node.finish_due_work())
             await asyncio.wait([self._finishing])
             self._finishing = None
         try:

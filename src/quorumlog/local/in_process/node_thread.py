@@ -27,6 +27,7 @@ from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.log_relay import HandlerGuard
 from quorumlog.runtime.loop_tasks import LoopTasks
 from quorumlog.runtime.loop_thread import LoopThread
+from quorumlog.runtime.tasks import gather
 
 _BUSY_NODES: Final = 8
 """The number of nodes that can build a key index at once, and the number that can compact. Both can
@@ -69,7 +70,7 @@ class NodeThread(LoopThread):
             executor.close()
 
     async def _stop_nodes(self) -> None:
-        await asyncio.gather(*(node.stop() for node in self.nodes.values()))
+        await gather(*(node.stop() for node in self.nodes.values()))
 
 
 class _OnePerProcess:

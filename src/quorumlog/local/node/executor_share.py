@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from quorumlog.errors import Closed
 from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.runtime.tasks import as_future
 
 T = TypeVar("T")
 
@@ -79,7 +80,7 @@ class OrderedShare(ExecutorShare):
         return outcome
 
     def _start(self, job: _Job) -> None:
-        running = asyncio.ensure_future(super().run(job.function))
+        running = as_future(super().run(job.function))
         running.add_done_callback(self._end_first)
 
     def _end_first(self, running: "asyncio.Future[object]") -> None:

@@ -58,6 +58,7 @@ from quorumlog.protocol.releases import Level
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.runtime.tasks import start_task
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
@@ -393,7 +394,7 @@ class LocalNode:
             if not task.cancelled() and (error := task.exception()) is not None:
                 self._fail(error)
 
-        task = asyncio.create_task(work)
+        task = start_task(work)
         self._tasks.append(task)
         task.add_done_callback(ended)
         return task

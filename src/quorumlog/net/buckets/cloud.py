@@ -28,6 +28,7 @@ from obstore.store import from_url
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.failures import Failure
 from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject, transfer_limit_s
+from quorumlog.runtime.tasks import as_future
 
 SILENCE_S: Final = 60.0
 """A call fails when the store has sent nothing for this time."""
@@ -211,7 +212,7 @@ async def _upload(store: Any, name: str, data: bytes) -> None:
     kernel end a connection that has accepted no bytes for 30 s.
     """
     # An upload in parts that is interrupted costs money until a rule of the bucket ends it.
-    upload = asyncio.ensure_future(obstore.put_async(store, name, data, use_multipart=False))
+    upload = as_future(obstore.put_async(store, name, data, use_multipart=False))
     try:
         await asyncio.wait([upload], timeout=PROBE_INTERVAL_S)
         while not upload.done():

@@ -34,6 +34,7 @@ from quorumlog.net.http_server.messages import (
 )
 from quorumlog.net.silence import SilenceWatch
 from quorumlog.runtime.scheduler import CLIENT, Work, defer_if_long
+from quorumlog.runtime.tasks import start_task
 
 _PART_BYTES: Final = 64 * 1024
 _LINGER_S: Final = 1.0
@@ -131,7 +132,7 @@ class Connection:
             self._socket.close()
             return
         self._writer = asyncio.StreamWriter(transport, protocol, self._reader, self._loop)
-        closed = asyncio.create_task(self._closed())
+        closed = start_task(self._closed())
         silence = SilenceWatch(self._socket, transport.abort)
         try:
             # OSError includes TimeoutError and the errors of TLS.

@@ -10,7 +10,7 @@ import socket
 from typing import Final
 
 from quorumlog.net.tls.session import begins_tls
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 
 INNER_HOST: Final = "127.0.0.1"
 
@@ -81,7 +81,7 @@ class SharedPort:
             )
             with contextlib.closing(inner_writer):
                 inner_writer.write(first)
-                await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
+                await gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -13,6 +13,7 @@ from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.types import NodeId
 
@@ -56,7 +57,7 @@ async def announce(
         await _wait_for_others(membership)
     for remaining in reversed(range(_ROUNDS)):
         addresses = _others(hello.address, voters, membership)
-        replies = await asyncio.gather(
+        replies = await gather(
             *(_announce_to(calls, address, hello) for address in sorted(addresses))
         )
         errors = {reply.error: reply.message for reply in replies if reply is not None}

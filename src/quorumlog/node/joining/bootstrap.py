@@ -40,6 +40,7 @@ from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.quoting import shell_word
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import gather
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)
@@ -350,7 +351,7 @@ class Bootstrap:
                 return _NO_RESPONSE
             return int(reply.state)
 
-        return list(await asyncio.gather(*(call(seat) for seat in seats)))
+        return list(await gather(*(call(seat) for seat in seats)))
 
     async def _learn_outcome(self, proposal: Proposal) -> None:
         """Ask the coordinator for the outcome of ``proposal``.

@@ -25,6 +25,7 @@ from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.quoting import command_line, shell_word
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import gather
 from quorumlog.status.gossip_view import RUNNING
 from quorumlog.types import NodeId
 
@@ -141,7 +142,7 @@ class OtherClusters:
             # Before the calls, during which a client may create a topic.
             standing = self._standing()
             checks = (self._check(*each) for each in list(self._suspects.items()))
-            for claim in await asyncio.gather(*checks):
+            for claim in await gather(*checks):
                 if claim is not None and standing.yields_to(claim):
                     return claim
             self._log_conflicts()

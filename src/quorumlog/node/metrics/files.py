@@ -15,6 +15,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.system import descriptor_limit, has_free_descriptor
+from quorumlog.runtime.tasks import as_future
 from quorumlog.types import RaftGroupId
 
 TIMEOUT_S: Final = 2.0
@@ -48,7 +49,7 @@ class FileMetrics:
         """Raises TimeoutError, OSError."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy(), self._labels())
-            self._reading = asyncio.ensure_future(self._executor.run(read))
+            self._reading = as_future(self._executor.run(read))
             # After a timeout, no scrape may be left to retrieve the error.
             self._reading.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
         done, _ = await asyncio.wait([self._reading], timeout=TIMEOUT_S)

@@ -44,6 +44,7 @@ from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, de
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
+from quorumlog.runtime.tasks import TaskGroup
 from quorumlog.status.backlogs import Backlog, Position, backlogs_here
 from quorumlog.tables.state import TableState
 from quorumlog.types import NodeId, RaftGroupId
@@ -289,7 +290,7 @@ class GroupLagMetrics:
                     some = positions[first : first + MAX_POSITIONS]
                     backlogs.update(await self._ask_peer(node, some))
 
-        async with asyncio.TaskGroup() as tasks:
+        async with TaskGroup() as tasks:
             for node, positions in by_node.items():
                 tasks.create_task(ask(node, list(positions)))
         return backlogs

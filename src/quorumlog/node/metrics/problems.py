@@ -25,7 +25,7 @@ from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 from quorumlog.status.survey import RECENT_S
 from quorumlog.types import NodeId
 
@@ -209,7 +209,7 @@ class ProblemWatch:
                 log_failure(self._node_id, error)
 
         reports: Reports = {}
-        await asyncio.gather(ask_here(), ask_others())
+        await gather(ask_here(), ask_others())
         return dict(sorted(reports.items()))
 
     async def _read(self, rest_factor: int, min_age_s: float) -> None:

@@ -24,6 +24,7 @@ from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.net.local_calls import decode_error, encode_error
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.scheduler import CLIENT
+from quorumlog.runtime.tasks import start_task
 
 _log = get_logger(__name__)
 
@@ -119,7 +120,7 @@ class OwnConnection:
         # The services must not see the context of the client, such as its span.
         context = Context()
         context.run(CLIENT.set, CLIENT.get())
-        task = asyncio.create_task(serving, context=context)
+        task = start_task(serving, context=context)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         if self._is_closed:

@@ -46,6 +46,7 @@ from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemDisk
+from quorumlog.runtime.tasks import TaskGroup
 
 RESTART_DELAYS_S: Final = (0.1, 30.0)
 """The shortest and the longest delay before a worker that has ended starts again."""
@@ -122,7 +123,7 @@ class Supervisor:
 
     async def run(self) -> int:
         """Run until ``stop`` is set, or until no restart can help. Returns the exit code."""
-        async with asyncio.TaskGroup() as group:
+        async with TaskGroup() as group:
             tasks = [group.create_task(self._keep(number)) for number in self._workers]
             tasks.append(group.create_task(report_to_systemd(self._environ, self._health)))
             await self._stop.wait()

@@ -43,6 +43,7 @@ from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
 from quorumlog.runtime.budgets import Budgets
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
+from quorumlog.runtime.tasks import gather, start_task
 from quorumlog.status.gossip_view import WORKERS_TAG
 
 _PR_SET_PDEATHSIG: Final = 1
@@ -76,7 +77,7 @@ class WorkerNode(Node):
         return find_budgets(self.config.memory_bytes, has_own_process=True, workers=workers)
 
     def _begin(self) -> list[asyncio.Task[None]]:
-        return [*super()._begin(), asyncio.create_task(self._talk())]
+        return [*super()._begin(), start_task(self._talk())]
 
     async def _talk(self) -> None:
         """Send reports, and read the supervisor's lines. When the supervisor has gone, stop this
@@ -84,7 +85,7 @@ class WorkerNode(Node):
         # A duplicate, so that the socket stays open until the process ends. The supervisor
         # watches for a worker that hangs only while the socket is open.
         reader, writer = await asyncio.open_connection(sock=self._channel.dup())
-        reporting = asyncio.create_task(self._report(writer))
+        reporting = start_task(self._report(writer))
         try:
             with suppress(OSError):
                 while (line := await reader.readline()).endswith(b"\n"):
@@ -143,7 +144,7 @@ class FirstWorker(WorkerNode):
 
     def _begin(self) -> list[asyncio.Task[None]]:
         own = self._keep_count(), self._end_start()
-        return [*super()._begin(), *map(asyncio.create_task, own)]
+        return [*super()._begin(), *map(start_task, own)]
 
     def _tags(self, cluster_id: str) -> dict[str, str]:
         # The tag fits, because the limit allows for the longer id of a further worker.
@@ -178,7 +179,7 @@ class FirstWorker(WorkerNode):
     async def _scrape(self) -> bytes:
         """Return the metrics of all workers of this machine as one scrape."""
         further = [part.id for part in self._controller.metadata.parts_of(self.node_id)[1:]]
-        own, replies = await asyncio.gather(
+        own, replies = await gather(
             super()._scrape(),
             self._calls.ask_nodes("Metrics", peer_pb2.MetricsRequest(), further, _SCRAPE_TIMEOUT_S),
         )

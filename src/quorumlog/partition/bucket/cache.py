@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.tasks import gather, shielded, start_task
 
 _UNREAD_S: Final = 10.0
 """After this time, the reader for which something was read ahead counts as gone."""
@@ -77,7 +77,7 @@ class DownloadCache:
         async def loaded() -> dict[Hashable, Any]:
             return dict(zip(sizes, await load(), strict=True))
 
-        task = asyncio.ensure_future(loaded())
+        task = start_task(loaded())
         self._loading.update(dict.fromkeys(sizes, task))
         self._loading_bytes += sum(sizes.values())
         task.add_done_callback(partial(self._ended, sizes))
@@ -111,7 +111,7 @@ class DownloadCache:
         tasks = dict.fromkeys(self._loading.values())
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await gather(*tasks, return_exceptions=True)
 
     def _take(self, key: Hashable) -> _Kept | None:
         """Make ``key`` the one that was read last, and return its entry, or None if it has none."""

@@ -51,7 +51,7 @@ from quorumlog.partition.bucket.objects import (
 )
 from quorumlog.partition.bucket.storage import MAX_DOWNLOADS, ObjectStorage
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, gather
 from quorumlog.types import Index, Offset, Term
 
 Field = Callable[[Extent], int]
@@ -584,7 +584,7 @@ class BucketReader:
                 try:
                     downloads = await self._request_next(replay)
                 finally:
-                    ended = asyncio.gather(*downloads or (), return_exceptions=True)
+                    ended = gather(*downloads or (), return_exceptions=True)
                     ended.add_done_callback(lambda _: self._ahead_requests.release())
                 if downloads is None:
                     return

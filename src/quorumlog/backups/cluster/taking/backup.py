@@ -73,7 +73,7 @@ from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.metadata.model import PartitionInfo
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.replication.catch_up.generations import is_left_behind
-from quorumlog.runtime.tasks import for_each
+from quorumlog.runtime.tasks import for_each, start_task
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 PROGRESS_S: Final = 30.0
@@ -359,7 +359,7 @@ class _Backup:
         """Copy everything, and return the manifest without publishing it. If that fails, save the
         progress. ``advice`` ends the error for unavailable partitions.
         """
-        saving = asyncio.create_task(self._keep_saving())
+        saving = start_task(self._keep_saving())
         try:
             try:
                 return await self._copy_in_passes()
