@@ -105,6 +105,9 @@ def _free_frames(error: BaseException | None) -> None:
 class _EndedLoop:
     """The running loop for the finally blocks of a run that is over. It refuses every call."""
 
+    def get_task_factory(self) -> None:
+        return None
+
     def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> None:
         # A caller that keeps the error also keeps the coroutine, which would warn in a later test.
         coroutine.close()
