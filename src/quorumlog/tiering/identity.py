@@ -61,6 +61,7 @@ from quorumlog.tiering.recognition import (
     Verdict,
     newest_names,
     report_of_older_node,
+    unknown_partitions,
 )
 from quorumlog.tiering.registry import TOKEN_TAG, fingerprint_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -77,8 +78,8 @@ _TICK_S: Final = 1.0
 _JUDGE_S: Final = 20.0
 """The time limit for the requests to the bucket that one verdict needs."""
 _PATIENCE_S: Final = 10.0
-"""For this time, a node without a verdict waits for other nodes and for the leaders of all
-partitions. An upload or a deletion waits as long for the verdict."""
+"""For this time, a node without a verdict waits for the leaders of all partitions, and then for
+the announcements of other nodes. An upload or a deletion waits as long for the verdict."""
 _SETTLE_S: Final = 2.0
 """An operator's change waits for this time for nodes that have just started."""
 _POLL_S: Final = 0.1
@@ -124,9 +125,8 @@ class BucketIdentity:
         self._on_change = on_change
         self._recognition = Recognition(host.node_id, metadata, storage)
         self._verdict = Verdict(reason="it has just started")
-        self._undecided_since_s: float | None = None
-        """Since when this node has been trying to confirm its bucket. ``_PATIENCE_S`` counts from
-        here."""
+        self._waiting_since_s: float | None = None
+        """Since when this node has been waiting for evidence. ``_PATIENCE_S`` counts from here."""
         self._others: dict[NodeId, BucketReport] = {}
         """The last reports of the other running nodes."""
         self._older: set[NodeId] = set()
@@ -405,9 +405,12 @@ class BucketIdentity:
                 self._verdict = verdict
             # The node has announced itself just now, so the next survey may bring new evidence.
             if self._recognition.is_announced and not own.is_announced:
+                self._waiting_since_s = None
                 self.hurry()
+            # If the evidence for this verdict disappears, the node waits as after its start.
+            if verdict.is_right or verdict.is_wrong:
+                self._waiting_since_s = None
             if self.is_confirmed:
-                self._undecided_since_s = None
                 self._backoff.reset()
                 await self._look_for_others()
 
@@ -442,22 +445,20 @@ class BucketIdentity:
         start. After ``_PATIENCE_S`` none is awaited, so that a node that is down blocks no other.
         """
         now_s = self._host.clock.monotonic_s()
-        if self._undecided_since_s is None:
-            self._undecided_since_s = now_s
-        if now_s >= self._undecided_since_s + _PATIENCE_S:
+        if self._waiting_since_s is None:
+            self._waiting_since_s = now_s
+        if now_s >= self._waiting_since_s + _PATIENCE_S:
             return set()
+        if not own.is_announced:
+            # Any partition may have the newest objects, even if it uploads no more or is deleted.
+            unknown = unknown_partitions(self._metadata, [own, *self._others.values()])
+            unanswered = self._tokens.keys() - self._others.keys()
+            return unanswered | {partition.replicas[0] for _, partition in unknown}
         awaited = {node for node in self._tokens if not _has_tried(self._others.get(node))}
         # In a new cluster, the first node that is registered is no majority.
         replica = self._host.replicas.get(METADATA_GROUP)
         voters = replica.core.members.voters if replica is not None else ()
         awaited.update(node for node in voters if self._metadata.node(node) is None)
-        reports = [own, *self._others.values()]
-        if not any(report.newest_objects for report in reports):
-            # A topic that uploads no more, or a deleted one, may have the only objects.
-            known = {group for report in reports for group in report.known_groups}
-            for topic in self._metadata.topics_with_records():
-                unknown = (each for each in topic.partitions if each.group not in known)
-                awaited.update(partition.replicas[0] for partition in unknown)
         return awaited
 
     # -- verdicts --------------------------------------------------------------------------------

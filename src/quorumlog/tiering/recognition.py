@@ -11,16 +11,19 @@ evidence do, in this order:
    bucket is right if most of them have announced themselves in it.
 
 An *announcement* is a small object that a node writes to its bucket, with a token that is new for
-each start. The *catalog* of a partition lists its objects. ``identity.py`` collects the reports of
-the other nodes, and calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
+each start. The *catalog* of a partition lists its objects, and is known only while the partition
+has a leader. A node waits for the catalogs before it announces itself, so that it writes nothing to
+a bucket that they show to be wrong. ``identity.py`` collects the reports of the other nodes, and
+calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
 
 A *survey* is one round in which a node asks the others for their reports. A node is *confirmed*
 once its verdict is that its bucket is right. Only a confirmed node uploads or deletes objects.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.catalog import cluster_of
 from quorumlog.partition.bucket.storage import ObjectStorage
@@ -67,6 +70,8 @@ class Recognition:
         """The token of each node whose announcement was found."""
         self._missed: list[str] = []
         """The newest objects, if the last attempt has found none of them."""
+        self._witnesses: set[RaftGroupId] = set()
+        """The partitions whose catalogs were known when ``_missed`` made the bucket a wrong one."""
 
     @property
     def _registry(self) -> Registry:
@@ -93,30 +98,29 @@ class Recognition:
         Args:
             own: the report of this node.
             others: the reports of the other running nodes.
-            awaited: the nodes from which evidence may yet come. While there are any, the
-                announcements are not counted. The caller passes none once it has waited too long.
+            awaited: the nodes from which evidence may yet come. While there are any, this node
+                neither announces itself nor counts the announcements. The caller passes none once
+                it has waited too long.
         """
         confirmed = {node: report for node, report in others.items() if report.is_confirmed}
         if confirmed:
             return await self._by_confirmed(confirmed)
         reports = [own, *others.values()]
-        newest = _newest_of(reports)
-        if newest:
-            objection = await self._by_objects(newest)
-            if objection is not None:
-                return objection
-        if not self.is_announced:
-            # Of two nodes that do this at once, at least one sees the other in its next survey.
-            await self._announce()
-            return Verdict(reason="it has just started")
+        objection = await self._by_objects(reports)
+        if objection is not None:
+            return objection
         if awaited:
             return Verdict(reason=f"it waits for {names_of(self._metadata, sorted(awaited))}")
-        unknown = "" if newest else self._unknown_partition(reports)
+        unknown = "" if _newest_of(reports) else self._unknown_partition(reports)
         # The registry is the bucket's own list of the partitions that may have objects in it. If
         # the list is empty, this may be a wrong bucket, and only the unknown catalog would show
         # that.
         if unknown and not await self._registry.partitions():
             return Verdict(reason=f"{unknown} has no leader, and may have objects")
+        if not self.is_announced:
+            # Of two nodes that do this at once, at least one sees the other in its next survey.
+            await self._announce()
+            return Verdict(reason="it has just started")
         return await self._by_majority(others)
 
     async def _announce(self) -> None:
@@ -145,23 +149,27 @@ class Recognition:
         names = names_of(self._metadata, nodes[:_MAX_NAMED])
         return Verdict(is_wrong=True, reason=f"has another bucket than {names}: {_START_ALL}")
 
-    async def _by_objects(self, newest: list[str]) -> Verdict | None:
-        """Evidence 2: look for the ``newest`` objects. Return None if they do not speak against the
+    async def _by_objects(self, reports: Collection[BucketReport]) -> Verdict | None:
+        """Evidence 2: look for the newest objects. Return None if they do not speak against the
         bucket. The bucket counts as wrong only when the same objects are missing twice.
         """
-        for name in newest:
-            cluster = cluster_of(name)
-            if name in await self._storage.names_in(name.rpartition("/")[0]):
-                return None
-            # The cluster from which this one was restored may have removed its objects since.
-            is_inherited = cluster != self._metadata.cluster_id
-            if is_inherited and await Registry(self._storage, cluster).partitions():
-                return None
+        # A partition that has lost its leader still has its objects, though no report names them.
+        is_witness_silent = any(
+            partition.group in self._witnesses
+            for _, partition in unknown_partitions(self._metadata, reports)
+        )
+        newest = self._missed if is_witness_silent else _newest_of(reports)
+        if not newest or await self._has_one_of(newest):
+            self._missed = []
+            self._witnesses = set()
+            return None
         self.is_announced = False
         missed_before = self._missed
         self._missed = newest
         if missed_before != newest:
+            self._witnesses = set()
             return Verdict(reason="retention may have just removed the objects that it looks for")
+        self._witnesses.update(*(report.known_groups for report in reports))
         return Verdict(
             is_wrong=True,
             reason=f"has a bucket without the cluster's newest objects, such as {newest[0]}: "
@@ -170,15 +178,22 @@ class Recognition:
             "object with this name",
         )
 
+    async def _has_one_of(self, objects: list[str]) -> bool:
+        for name in objects:
+            cluster = cluster_of(name)
+            if name in await self._storage.names_in(name.rpartition("/")[0]):
+                return True
+            # The cluster from which this one was restored may have removed its objects since.
+            is_inherited = cluster != self._metadata.cluster_id
+            if is_inherited and await Registry(self._storage, cluster).partitions():
+                return True
+        return False
+
     def _unknown_partition(self, reports: Collection[BucketReport]) -> str:
         """The name of a partition with local retention of which no report tells; or empty."""
-        known: set[RaftGroupId] = set()
-        for report in reports:
-            known.update(report.known_groups)
-        for topic in self._metadata.topics():
-            for partition in topic.partitions if topic.config._is_tiered else ():
-                if partition.group not in known:
-                    return f"{topic.name}/{partition.partition}"
+        for topic, partition in unknown_partitions(self._metadata, reports):
+            if topic.config._is_tiered and not self._metadata.is_kept(partition.group):
+                return f"{topic.name}/{partition.partition}"
         return ""
 
     async def _by_majority(self, others: Mapping[NodeId, BucketReport]) -> Verdict:
@@ -191,6 +206,17 @@ class Recognition:
         ]
         here = 1 + len(announced) - len(elsewhere)
         return _RIGHT if here > len(elsewhere) else self._differs_from(elsewhere)
+
+
+def unknown_partitions(
+    metadata: MetadataState, reports: Collection[BucketReport]
+) -> Iterator[tuple[Topic, PartitionInfo]]:
+    """Yield the partitions whose catalog no report covers, including those of deleted topics."""
+    known = {group for report in reports for group in report.known_groups}
+    for topic in metadata.topics_with_records():
+        for partition in topic.partitions:
+            if partition.group not in known:
+                yield topic, partition
 
 
 def report_of_older_node(token: str | None, groups: Collection[RaftGroupId]) -> BucketReport:
