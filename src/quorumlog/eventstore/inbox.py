@@ -1,6 +1,7 @@
 """What a subscription has read and not returned yet. Without input and output."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.eventstore.selection import EventFilter
@@ -53,6 +54,7 @@ class Inbox:
     Attributes:
         records: the records that have to be decrypted.
         held_at: the position of the last commit, while ``work`` reads ahead.
+        left_running: as in ``Source``.
     """
 
     def __init__(self, chosen: EventFilter, start: int) -> None:
@@ -61,6 +63,7 @@ class Inbox:
         self.records: Sequence[VersionedRecord] = ()
         self._records_end = start
         self.held_at: int | None = None
+        self.left_running: dict[Any, Any] = {}
 
     @property
     def position(self) -> int:

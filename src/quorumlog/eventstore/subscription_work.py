@@ -63,7 +63,8 @@ class EventSource(Source):
         fill: Callable[[], Awaitable[object]],
         options: EventOptions,
     ) -> None:
-        super().__init__(cursor, has_dead_letters=options.on_dead_letter is not None)
+        has_dead_letters = options.on_dead_letter is not None
+        super().__init__(cursor, inbox.left_running, has_dead_letters=has_dead_letters)
         checks.flag("follow", options.follow)
         for name in ("on_commit", "on_dead_letter"):
             if (callback := getattr(options, name)) is not None:

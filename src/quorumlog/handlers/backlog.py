@@ -91,6 +91,12 @@ class Backlog:
         self.turns[partition] = None
         self._added_s, self._waiting_since_s = now_s, min(self._waiting_since_s, now_s)
 
+    def occupy(self, runs: list[Run]) -> Lot:
+        """Hold up the lanes of a call of an earlier ``work``, until :meth:`advance`."""
+        for run in runs:
+            self._lanes.setdefault(run.partition, self._new_lanes()).occupy(run)
+        return Lot(runs)
+
     # -- for a free handler --------------------------------------------------------------------
 
     def take(self, size: int, wait_s: float, now_s: float) -> Lot | float:

@@ -10,6 +10,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from quorumlog.errors import ConfigError
+from quorumlog.handlers.activity import Activity
 from quorumlog.handlers.lots import Lot, Run, part_of
 from quorumlog.handlers.options import HANDLER, RecordOptions
 from quorumlog.handlers.outputs import HandlerOutputs
@@ -49,6 +50,7 @@ class Call:
         self.inputs = records if options.batch_size is None else [list(records)]
         self.input_size = len(records) // len(self.inputs)
         self.outputs = HandlerOutputs()
+        self.activity = Activity()
         self.error: BaseException | None = None
         self.has_begun = self.is_refused = self.has_lost_strays = self.is_cut_off = False
         self.handled_limit = len(records)
@@ -87,6 +89,11 @@ class Call:
         lot = Lot(runs)
         lot.remove_if(lambda run, offset: offset >= self.void_from.get(run.partition, inf))
         return lot.runs
+
+    def keys(self) -> list[Run]:
+        """Its records with their keys, which the runs of a single lane do not have."""
+        keys = map(self._source.key_of, self.records)
+        return [run._replace(keys=dict(zip(run.offsets, keys, strict=False))) for run in self.runs]
 
     def end_slice(self) -> None:
         """Begin no further input."""

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager
 from contextvars import copy_context
 from typing import Any, Final, cast
 
+from quorumlog.handlers.activity import note_function
 from quorumlog.handlers.options import MAX_CONCURRENCY
 from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.runtime import callables
@@ -54,6 +55,7 @@ class _Decorated:
     async def call(self, job: object) -> object:
         result = self._handler(job) if self._is_for_loop else await self._call_in_thread(job)
         if isinstance(result, Future):  # the decorator has passed the call to a thread
+            note_function(result)
             return await asyncio.wrap_future(result)
         self._is_for_loop = self._is_for_loop or inspect.isawaitable(result)
         return await callables.awaited(result)

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.errors import Closed
+from quorumlog.handlers.activity import WatchedExecutors
 from quorumlog.handlers.calls import Call
 from quorumlog.handlers.coroutines import awaiting
 from quorumlog.handlers.options import (
@@ -42,13 +43,9 @@ async def work_in_tasks(
     async def call_back(function: Callable[[], object]) -> None:
         await callables.completed("a callback", function())
 
-    goes_on = options.max_attempts > 1 or source.has_dead_letters
-    with (
-        awaiting(handler) as awaited,
-        limited(awaited, options.timeout_s, keeps_order=goes_on) as handle,
-    ):
+    with awaiting(handler) as awaited, WatchedExecutors.of_running_loop():
         if options.timeout_s is not None or not callables.is_async(handler):
-            handler = handle
+            handler = limited(awaited, options.timeout_s)
         invoke = partial(Call.run_async, handler=handler)
         runner = RecordRunner(source, invoke, options, stop, can_cancel=True)
         source.attach(runner, call_back)

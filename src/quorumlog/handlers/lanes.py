@@ -34,6 +34,10 @@ class Lanes(ABC):
         at most ``max_passed`` records of any other lane."""
 
     @abstractmethod
+    def occupy(self, run: Run) -> None:
+        """Count records that were never added as taken. Only before any :meth:`take`."""
+
+    @abstractmethod
     def release(self, run: Run) -> None:
         """These records hold up their lanes no longer."""
 
@@ -67,6 +71,9 @@ class OneLane(Lanes):
             run.offsets.extend(self.fresh[:count])
             del self.fresh[:count]
             self._taken_count = len(run.offsets)
+
+    def occupy(self, run: Run) -> None:
+        self._taken_count += len(run.offsets)
 
     def release(self, run: Run) -> None:
         self._taken_count -= len(run.offsets)
@@ -123,6 +130,10 @@ class KeyLanes(Lanes):
                 break
             fresh.popleft()
         run.offsets[:] = sorted(chosen)
+
+    def occupy(self, run: Run) -> None:
+        for key in run.keys.values():
+            self._taken_counts[key] = self._taken_counts.get(key, 0) + 1
 
     def release(self, run: Run) -> None:
         taken = self._taken_counts

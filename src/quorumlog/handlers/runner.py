@@ -22,6 +22,7 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.handlers import failures
+from quorumlog.handlers.activity import Activity, current_activity
 from quorumlog.handlers.backlog import Backlog
 from quorumlog.handlers.calls import Call, StopEvent
 from quorumlog.handlers.defaults import LAST_COMMIT_S
@@ -108,6 +109,8 @@ class RecordRunner:
         source = self._source
         self._now_s = asyncio.get_running_loop().time
         self._reports.begin()
+        for activity, runs in source.left_running.items():
+            self.beside_reading(self._free_after(activity, self._backlog.occupy(runs)))
         self.beside_reading(self._read())
         committing = self._start(self._commit_at_intervals())
         self._reviewing = self._start(self._review_at_intervals())
@@ -124,6 +127,8 @@ class RecordRunner:
         finally:
             self.end()
             self._cut_off(self._busy_partitions())
+            running = [each for each in self._calls if each.activity.is_running]
+            source.left_running |= {call.activity: call.keys() for call in running}
             tasks = [*self._readers, committing, self._reviewing, *self._calls.values()]
             try:
                 await self._commit_last(tasks)
@@ -131,6 +136,12 @@ class RecordRunner:
                 source.close()
                 self._reports.end()
         return self._error
+
+    async def _free_after(self, activity: Activity, lot: Lot) -> None:
+        await activity.wait()
+        del self._source.left_running[activity]
+        self._backlog.advance(lot, lot.size, is_success=False)
+        self._dispatch()
 
     async def _wait_for_calling_thread(self) -> float:
         """``work`` cannot return before a handler in its own thread, so cutting that off would only
@@ -353,7 +364,12 @@ class RecordRunner:
         if call.error is None:
             call.has_begun = True
             self._watch_strays(call)
-            await self._invoke(call)
+            current_activity.set(call.activity)
+            call.activity.is_open = True
+            try:
+                await self._invoke(call)
+            finally:
+                call.activity.is_open = False
         call.outputs.is_open = False
         call.duration_s = self._now_s() - began_s
         is_failed_retry = call.error is not None and lot.due_s > -inf
@@ -429,6 +445,8 @@ class RecordRunner:
         step = _Step.CONTINUE if call.error is None else await self._judge(lot, call, call.error)
         if step is _Step.END:
             return
+        if call.error is not None or call.is_cut_off:
+            await self._wait_for_threads(call)
         failed_count = 0 if step is _Step.CONTINUE else call.input_size
         rest = lot.remove_after(lot.size if lot.pieces else failed_count)
         for starts in call.void_from, self._releasing:
@@ -443,6 +461,11 @@ class RecordRunner:
             backlog.repeat_in_parts(lot, self._now_s())
         elif lot.size:
             backlog.repeat(lot)
+
+    async def _wait_for_threads(self, call: Call) -> None:
+        """Keep the lanes of ``call`` while its functions run. The end of the work passes that on to
+        the next one, in ``left_running``."""
+        await call.activity.wait(gives_up=self._reviewing.cancelling)
 
     async def _judge(self, lot: Lot, call: Call, raised: BaseException) -> _Step:
         """Apply the policy to the first input of ``lot``."""
@@ -485,6 +508,7 @@ class RecordRunner:
 
     async def _dead_letter(self, lot: Lot, call: Call, error: BaseException) -> _Step:
         source, index = self._source, call.handled_count
+        await self._wait_for_threads(call)
         for partition, [offset], _ in () if source.is_lost else call.in_window(index, index + 1):
             chunk = source.window.partitions[partition].chunk_of(offset)
             try:

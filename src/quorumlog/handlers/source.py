@@ -7,7 +7,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorumlog.handlers.activity import Activity
 from quorumlog.handlers.defaults import DEFAULT_COMMIT_S
+from quorumlog.handlers.lots import Run
 from quorumlog.handlers.strays import Strays
 from quorumlog.handlers.window import Chunk, Window
 from quorumlog.runtime.cursor import Stoppable
@@ -64,6 +66,7 @@ class Source(ABC):
     Attributes:
         window: the records that were read. No commit may pass an unfinished one.
         held_back: the partitions of which the runner wants no more records for now.
+        left_running: the calls that have outlasted a ``work``. The consumer keeps them.
         key_of: records of one partition with equal keys are handled in order. None is no key.
         name: its label in metrics.
         stores_ranges: a commit also says which records above its offset are finished.
@@ -75,8 +78,11 @@ class Source(ABC):
     time_ms_of: Callable[[Any], int]
     stores_ranges = False
 
-    def __init__(self, cursor: Stoppable, *, has_dead_letters: bool) -> None:
+    def __init__(
+        self, cursor: Stoppable, left_running: dict[Activity, list[Run]], *, has_dead_letters: bool
+    ) -> None:
         self.cursor = cursor
+        self.left_running = left_running
         self.has_dead_letters = has_dead_letters
         self.has_undecodable = False
         self.window = Window()

@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextvars import Context
 from typing import Any
 
+from quorumlog.handlers.activity import note_function
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.unpatched import SimpleQueue
@@ -53,6 +54,7 @@ class HandlerThreads:
         If this is cancelled, the function is not begun any more. One that has begun runs on.
         """
         called: Future[_Result] = Future()
+        note_function(called)
         self._calls.put((called, lambda: context.run(function, job)))
         result, error = await asyncio.wrap_future(called)
         if error is not None:

@@ -274,7 +274,7 @@ class _ThreadWork(Generic[V]):
         inner = queue._queue
         self._runner = JobRunner(
             self._take,
-            self._handle,
+            inner._in_order(self._handle),
             callables.ran,
             inner._policy(options),
             inner._job_durations,

@@ -23,6 +23,7 @@ class Wakeup:
         cursor: the pages from which that task takes its records.
         streams: how far its Arrow streams are.
         work: while ``work`` runs. Its window limits every commit.
+        left_running: as in ``Source``.
     """
 
     def __init__(self, max_bytes: int, prefetch_bytes: int) -> None:
@@ -30,6 +31,7 @@ class Wakeup:
         self.cursor: RecordCursor[Any] = RecordCursor()
         self.streams = StreamProgress()
         self.work: Source | None = None
+        self.left_running: dict[Any, Any] = {}
         self.head_start = HeadStart(self.notify)
         self._waiting: asyncio.Future[bool] | None = None
 

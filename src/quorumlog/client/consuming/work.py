@@ -47,9 +47,10 @@ class TopicSource(Source):
     cursor: RecordCursor[Any]
 
     def __init__(
-        self, cursor: RecordCursor[Any], services: ReaderServices, dead_letter_topic: str | None
+        self, wakeup: Wakeup, services: ReaderServices, dead_letter_topic: str | None
     ) -> None:
-        super().__init__(cursor, has_dead_letters=dead_letter_topic is not None)
+        has_dead_letters = dead_letter_topic is not None
+        super().__init__(wakeup.cursor, wakeup.left_running, has_dead_letters=has_dead_letters)
         if dead_letter_topic is not None:
             checks.text("dead_letter_topic", dead_letter_topic)
         self.rng = services.rng
@@ -169,7 +170,6 @@ class TopicSource(Source):
 class _Consumer(Protocol):
     """The part of ``StandaloneSource`` that ``work`` needs."""
 
-    _cursor: RecordCursor[Any]
     _services: ReaderServices
     _checkpoint: str | None
     _wakeup: Wakeup
@@ -191,7 +191,7 @@ class CheckpointSource(TopicSource):
     """A consumer without a group. Without a checkpoint, only its position says what is finished."""
 
     def __init__(self, consumer: _Consumer, dead_letter_topic: str | None) -> None:
-        super().__init__(consumer._cursor, consumer._services, dead_letter_topic)
+        super().__init__(consumer._wakeup, consumer._services, dead_letter_topic)
         self.name = consumer._checkpoint or ""
         self._consumer = consumer
 

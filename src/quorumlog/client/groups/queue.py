@@ -9,7 +9,7 @@ cluster, and a ``JobRunner`` calls the handlers of ``work``.
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Generic, Self
@@ -17,6 +17,7 @@ from typing import Generic, Self
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.defaults import DEFAULT_RETRY_TIMEOUT_S
 from quorumlog.client.groups import joining
+from quorumlog.client.groups.job_order import JobOrder
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import J, Job
 from quorumlog.client.groups.joining import GroupServices
@@ -34,11 +35,12 @@ from quorumlog.errors import (
     TimedOut,
     Unavailable,
 )
+from quorumlog.handlers.activity import WatchedExecutors
 from quorumlog.handlers.coroutines import awaiting
 from quorumlog.handlers.defaults import DEFAULT_MAX_RETRY_DELAY_S, DEFAULT_RETRY_DELAY_S
 from quorumlog.handlers.options import WorkOptions, check_for_tasks
 from quorumlog.handlers.policy import FailurePolicy
-from quorumlog.handlers.timeouts import limited
+from quorumlog.handlers.timeouts import Handler, limited
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.protocol.names import (
@@ -102,6 +104,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._waiting = 0
         self._pacer = Pacer()
+        self._order = JobOrder()
         self._error: QuorumlogError | None = None
         self._outage: Unavailable | None = None
         """It is raised once, and the queue continues to try to join."""
@@ -321,6 +324,9 @@ class Queue(KeepsFormerNames, Generic[V]):
         has_outage = self._services.tables.nodes.outages.any_within
         return FailurePolicy(options, self._rng, has_outage, has_other_takers=True)
 
+    def _in_order(self, handler: Handler) -> Handler:
+        return self._order.kept_by(handler) if self._options.settings.ordered else handler
+
     async def _take_for_work(self, kind: Callable[..., J]) -> J:
         """As :meth:`take` for an open queue, but only log an outage, and wait while the client's
         handlers pause."""
@@ -417,12 +423,12 @@ async def work_in_tasks(
     is_ordered = queue._options.settings.ordered
     with (
         awaiting(handler) as awaited,
-        limited(awaited, options.timeout_s, keeps_order=is_ordered) as handle,
+        WatchedExecutors.of_running_loop() if is_ordered else nullcontext(),
     ):
         check = callables.refuse_generator
         runner = JobRunner(
             partial(queue._take_for_work, Job),
-            handle,
+            queue._in_order(limited(awaited, options.timeout_s)),
             check,
             queue._policy(options),
             queue._job_durations,

@@ -36,7 +36,7 @@ class GroupSource(TopicSource):
         dead_letter_topic: str | None,
         grace_s: float,
     ) -> None:
-        super().__init__(member.cursor, member.services.readers, dead_letter_topic)
+        super().__init__(member.wakeup, member.services.readers, dead_letter_topic)
         self.group = self.name = member.group
         self.commit_interval_s = member.options.auto_commit_s or self.commit_interval_s
         self._member = member
