@@ -18,7 +18,7 @@ from quorumlog.handlers.defaults import DEFAULT_RETRY_DELAY_S, LAST_COMMIT_S
 from quorumlog.handlers.drivers import work_in_threads
 from quorumlog.handlers.failures import RetryLater, span_of
 from quorumlog.handlers.options import RecordOptions
-from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, Runner, Source
+from quorumlog.handlers.source import ALREADY_WORKING, CallBack, Read, ReadSize, Runner, Source
 from quorumlog.handlers.window import Chunk
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
@@ -37,7 +37,7 @@ class EventOptions(NamedTuple):
 
 
 class _Events(Chunk):
-    """The events of one read."""
+    """The events of one read. It keeps the finished ones too, for ``rewind``."""
 
     def __init__(self, offsets: list[int], size_bytes: int, events: list[Event]) -> None:
         super().__init__(offsets, size_bytes)
@@ -110,7 +110,7 @@ class EventSource(Source):
             return f"the event at position {span}"
         return f"a batch of {len(records)} events at positions {span}"
 
-    def take(self, max_records: int) -> Iterator[Read]:
+    def take(self, read_size: ReadSize) -> Iterator[Read]:
         items = self.cursor.take_all()
         events = [each for each in items if isinstance(each, Event)]
         self._is_at_end = len(events) < len(items) and not self._options.follow

@@ -257,7 +257,7 @@ class RecordRunner:
             if self._is_ending():
                 return
             if not self._is_at_end and self._has_room():
-                self.add(source.take(self._read_ahead.read_size()))
+                self.add(source.take(self._read_ahead.read_size))
             else:
                 self._dispatch()
             if self._is_at_end and self._is_idle():
@@ -280,6 +280,7 @@ class RecordRunner:
             await asyncio.sleep(_REVIEW_S)
             self._dispatch()  # a lease that was in doubt may be valid again
             self._backlog.forget_idle()
+            self._source.window.free_memory()
             self._read_ahead.find_stalled()
 
     def _has_room(self) -> bool:

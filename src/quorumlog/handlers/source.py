@@ -23,6 +23,9 @@ CallBack = Callable[[Callable[[], object]], Awaitable[None]]
 Read = tuple[Hashable, Chunk, Sequence[Any]]
 """A partition, a chunk of it, and the decoded records of that."""
 
+ReadSize = Callable[[Hashable, int], int]
+"""Gets a partition and the average bytes of its next records, and returns how many to take."""
+
 
 class Runner(Protocol):
     """The part of ``RecordRunner`` that a consumer needs."""
@@ -104,6 +107,10 @@ class Source(ABC):
         self.runner = runner
         self._call_back = call_back
 
+    def count_partitions(self) -> int:
+        """The number of partitions that it reads now."""
+        return 1
+
     def note_stop(self, timeout_s: float) -> None:
         """The program has stopped the work, which ends within ``timeout_s``."""
         return
@@ -140,7 +147,7 @@ class Source(ABC):
         """A partition has left ``held_back``."""
 
     @abstractmethod
-    def take(self, max_records: int) -> Iterator[Read]:
+    def take(self, read_size: ReadSize) -> Iterator[Read]:
         """Return records that have arrived. ``held_back`` may grow with each read."""
 
     @abstractmethod

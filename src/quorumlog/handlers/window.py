@@ -6,7 +6,7 @@ It knows nothing of handlers, tasks or time.
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Container, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
@@ -17,7 +17,13 @@ class Chunk(ABC):
     Attributes:
         offsets: ascending. A record from outside of the log's order, such as a redriven one, has a
             negative number instead, which holds up no commit, and no size.
+        size_bytes: about the memory that it keeps.
+        kept_count: the records that :meth:`keep_only` was given last. None: it keeps all.
+        open_count: its unfinished records at the last ``free_memory``.
     """
+
+    kept_count: int | None = None
+    open_count: int | None = None
 
     def __init__(self, offsets: list[int], size_bytes: int) -> None:
         self.offsets = offsets
@@ -27,8 +33,8 @@ class Chunk(ABC):
     def decode(self, offset: int) -> Any:
         """Return a record again, without what a handler has changed."""
 
-    def keep_only(self, offsets: Container[int]) -> None:
-        """Free the memory that these records do not need."""
+    def keep_only(self, offsets: list[int]) -> None:
+        """Free the memory that these records do not need, and update ``size_bytes``."""
         return
 
 
@@ -41,8 +47,9 @@ class PartitionWindow:
         unconfirmed: those that wait for their outputs while their lanes have gone on. If one is
             repeated, the later records of its key must be repeated too.
         finished_end: the offset after the highest finished record.
-        record_count, size_bytes: of all chunks. Finished ones count while an earlier one is
-            unfinished, so a limit on these also limits what a crash repeats.
+        record_count: of all chunks. Finished ones count while an earlier one is unfinished, so a
+            limit on it also limits what a crash repeats.
+        size_bytes: of all chunks.
     """
 
     def __init__(self) -> None:
@@ -104,6 +111,20 @@ class PartitionWindow:
             if self._last_open is None:
                 self._subtract(chunks.popleft())
 
+    def free_memory(self) -> None:
+        """Reduce the chunks without progress since the last call to their unfinished records. That
+        decodes them again, which is not worth it for those that are being handled."""
+        for chunk in self.chunks:
+            if chunk.kept_count == 0:
+                continue
+            still_open = list(filter(self.unfinished.__contains__, chunk.offsets))
+            earlier_count, chunk.open_count = chunk.open_count, len(still_open)
+            if len(still_open) in (0, earlier_count) and len(still_open) != chunk.kept_count:
+                self.size_bytes -= chunk.size_bytes
+                chunk.keep_only(still_open)
+                chunk.kept_count = len(still_open)
+                self.size_bytes += chunk.size_bytes
+
     def truncate(self, end: int) -> None:
         for chunk in self.chunks:
             kept = chunk.offsets[: bisect_left(chunk.offsets, end)]
@@ -141,6 +162,13 @@ class Window:
             own.finished_end = max(own.finished_end, offsets[-1] + 1)
             own.remove(offsets)
             self._note_removal(partition, own, *before)
+
+    def free_memory(self) -> None:
+        """Call this at intervals, so that a waiting record keeps no finished ones alive."""
+        for own in self.partitions.values():
+            self.size_bytes -= own.size_bytes
+            own.free_memory()
+            self.size_bytes += own.size_bytes
 
     def mark_spent(self, partition: Hashable, offsets: Iterable[int]) -> None:
         """These unfinished records have to be decoded again for their next call."""

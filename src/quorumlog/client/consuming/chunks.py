@@ -1,6 +1,6 @@
 """What ``work`` keeps of the records of a topic, to decode them again or to store dead letters."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from itertools import chain
 from typing import Any, cast
 
@@ -21,6 +21,7 @@ class RecordChunk(Chunk):
         super().__init__(offsets, size_bytes)
         self._codec = codec
         self._part = part
+        self._is_compressed = part is not None and not part.page.is_plain
         self._stored: dict[int, ConsumedRecord] = {}
         self._versions: Mapping[int, int] = {}
 
@@ -52,11 +53,14 @@ class RecordChunk(Chunk):
         decoded = decoded_or_error(self._codec, self._versions, record)
         return in_place_of(decoded) if isinstance(decoded, UndecodableValue) else decoded
 
-    def keep_only(self, offsets: Container[int]) -> None:
-        if any(map(offsets.__contains__, self.offsets)):
+    def keep_only(self, offsets: list[int]) -> None:
+        if offsets:
             self._unpack()
         self._part = None
-        self._stored = {at: record for at, record in self._stored.items() if at in offsets}
+        self._stored = {at: self._stored[at] for at in offsets}
+        size_bytes = sum(map(_size_of, self._stored.values()))
+        # The limits are for stored bytes. So far, it had the average size of its page.
+        self.size_bytes = min(size_bytes, self.size_bytes) if self._is_compressed else size_bytes
 
     def _unpack(self) -> None:
         if (part := self._part) is None:
@@ -66,6 +70,11 @@ class RecordChunk(Chunk):
             versions = versions_for(self._codec, part.page, part.start, part.end)
             self._versions = {at: versions[at] for at in self._stored if at in versions}
         self._part = None
+
+
+def _size_of(record: ConsumedRecord) -> int:
+    header_bytes = sum(len(name) + len(value or b"") for name, value in record.headers.items())
+    return len(record.value or b"") + len(record.key or b"") + header_bytes
 
 
 def in_place_of(error: UndecodableValue) -> ConsumedRecord[Any]:

@@ -18,7 +18,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.handlers.failures import postponement, reason_of, span_of
-from quorumlog.handlers.source import CallBack, Read, Runner, Source
+from quorumlog.handlers.source import CallBack, Read, ReadSize, Runner, Source
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.runtime import checks
@@ -72,12 +72,13 @@ class TopicSource(Source):
     @abstractmethod
     def _reads(self, topic: str) -> bool: ...
 
-    def take(self, max_records: int) -> Iterator[Read]:
+    def take(self, read_size: ReadSize) -> Iterator[Read]:
         for page in self.cursor.remove_pages():
             place = page.topic, page.partition
             while not (page.is_finished or place in self.held_back or self.cursor.is_stopped):
-                self.cursor.fill([page])
-                yield from self._take_from(page, max_records)
+                if max_records := read_size(place, page.size_bytes // page.count):
+                    self.cursor.fill([page])
+                    yield from self._take_from(page, max_records)
 
     def _take_from(self, page: RecordPage[Any], max_records: int) -> Iterator[Read]:
         place, postponed = (page.topic, page.partition), set()
@@ -178,6 +179,8 @@ class _Consumer(Protocol):
 
     def _reads(self, topic: str) -> bool: ...
 
+    def _places(self) -> list[tuple[str, int]]: ...
+
     def _return_to_unfinished(self, topic: str, partition: int) -> None: ...
 
     def _set_stalled(self, topic: str, partition: int, is_stalled: bool) -> None: ...
@@ -201,6 +204,9 @@ class CheckpointSource(TopicSource):
 
     def _reads(self, topic: str) -> bool:
         return self._consumer._reads(topic)
+
+    def count_partitions(self) -> int:
+        return len(self._consumer._places())
 
     async def wait(self) -> bool:
         return bool(await self._consumer._fill(None))

@@ -114,6 +114,9 @@ class GroupSource(TopicSource):
         if rebalance.kind == "assigned":
             self._redeliveries.wake()
 
+    def count_partitions(self) -> int:
+        return len(self._member.assignment)
+
     def wake(self) -> None:
         self._member.wake()
 
