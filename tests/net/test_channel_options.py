@@ -7,6 +7,7 @@ import asyncio
 import json
 import socket
 from contextlib import asynccontextmanager, closing
+from queue import SimpleQueue
 
 import grpc
 import pytest
@@ -14,6 +15,7 @@ import pytest
 from examples.local_cluster import free_address
 from quorumlog.net.channels import (
     CLIENT_OPTIONS,
+    MAX_PENDING_CALLS,
     PEER_OPTIONS,
     PROBE_OPTIONS,
     SERVER_OPTIONS,
@@ -167,6 +169,25 @@ async def test_two_channels_do_not_share_a_connection(options):
         open_channel(server.address, options) as other,
     ):
         assert await call(one) != await call(other)
+
+
+@pytest.mark.long
+async def test_a_busy_server_ends_the_calls_beyond_its_limit():
+    surplus = 200
+
+    def flood(address):
+        """Return the statuses of the first calls that end."""
+        ended = SimpleQueue()
+        with grpc.insecure_channel(address, PEER_OPTIONS) as channel:
+            method = channel.unary_unary("/t.T/Call")
+            # The server may have asked gRPC for a few calls before it was blocked.
+            for _ in range(MAX_PENDING_CALLS + 2 * surplus):
+                method.future(b"", timeout=30).add_done_callback(ended.put)
+            return {ended.get().code() for _ in range(surplus)}
+
+    async with serving() as server:
+        # This blocks the event loop, which therefore accepts no call.
+        assert flood(server.address) == {grpc.StatusCode.CANCELLED}
 
 
 async def test_a_second_server_cannot_share_the_port():
