@@ -33,6 +33,26 @@ from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.runtime.scheduler import CLIENT
 
+BULK_METHODS: Final = (
+    "/quorumlog.v1.Records/Append",
+    "/quorumlog.v1.Records/Read",
+    "/quorumlog.v1.EventService/AppendEvents",
+    "/quorumlog.v1.EventService/ReadEvents",
+    "/quorumlog.v1.EventService/ReadStream",
+    "/log.v1.Log/Produce",
+    "/log.v1.Log/Consume",
+    "/quorumlog.v1.Log/Produce",
+    "/quorumlog.v1.Log/Fetch",
+    "/quorumlog.v1.Log/AppendKeyed",
+    "/quorumlog.v1.Log/ReadKey",
+    "/quorumlog.tables.v1.Tables/Get",
+    "/quorumlog.tables.v1.Tables/Write",
+    "/quorumlog.tables.v1.Tables/Receive",
+)
+"""The methods of which programs make a new call for each record or key. Each has its own queue in
+gRPC, so that a flood of it delays no probe and no new stream. They are few, because a full queue
+takes memory (docs/design/overload.md#new-grpc-calls)."""
+
 _FIRST_REQUEST_S: Final = 0.5
 """How long the refusal of a stream waits for the caller's first message."""
 

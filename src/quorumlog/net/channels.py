@@ -4,8 +4,8 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import grpc
@@ -53,9 +53,9 @@ _PING_TIMEOUT_MS: Final = 9_000
 the network that is shorter than this time limit never ends one."""
 
 MAX_PENDING_CALLS: Final = 2000
-"""gRPC keeps this many new calls that the event loop has not accepted yet, in 13 KiB each. It ends
-further ones with the status CANCELLED, which costs the loop nothing. That is a few seconds of
-work: in a longer queue, most calls would reach the node just before their deadlines."""
+"""A queue of gRPC keeps this many new calls that the event loop has not accepted yet, in 13 KiB
+each. It ends further ones with the status CANCELLED, which costs the loop nothing. That is a few
+seconds of work: in a longer queue, most calls would reach the node just before their deadlines."""
 
 _MESSAGES: Final[Options] = (
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
@@ -183,14 +183,30 @@ def reader_of(call: Any) -> Callable[[], Awaitable[bytes | None]]:
     return read
 
 
+async def _refuse(_: object, context: grpc.aio.ServicerContext) -> None:
+    await context.abort(grpc.StatusCode.UNAVAILABLE, "the node has not started")
+
+
+_REFUSING: Final = grpc.stream_stream_rpc_method_handler(_refuse)
+
+
 class _NotServing(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpc has no types
     """Refuses each call so that its client retries. Without it, gRPC says UNIMPLEMENTED."""
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        return grpc.stream_stream_rpc_method_handler(self._refuse)
+        return _REFUSING
 
-    async def _refuse(self, _: object, context: grpc.aio.ServicerContext) -> None:
-        await context.abort(grpc.StatusCode.UNAVAILABLE, "the node has not started")
+
+class _OwnQueues(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # grpc has no types
+    """gRPC gives each registered method a queue of its own, but also a fixed handler. This lets a
+    generic handler choose one for each call, as it does for all other methods."""
+
+    def __init__(self) -> None:
+        self.handlers: dict[str, grpc.GenericRpcHandler] = {}
+
+    async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
+        generic = self.handlers.get(details.method)
+        return await continuation(details) if generic is None else generic.service(details)
 
 
 @dataclass(slots=True)
@@ -203,6 +219,16 @@ class Endpoint:
     _has_started: bool = False
     inner_ports: tuple[int, ...] = ()
     """Where gRPC itself listens behind ``shared``."""
+    _own_queues: _OwnQueues = field(default_factory=_OwnQueues)
+
+    def serve(self, handlers: grpc.GenericRpcHandler, own_queues: Collection[str]) -> None:
+        """Add ``handlers``. New calls of each method in ``own_queues``, which has paths, wait apart
+        from all others."""
+        self.server.add_generic_rpc_handlers([handlers])
+        for path in own_queues:
+            self._own_queues.handlers[path] = handlers
+            _, service, name = path.split("/")
+            self.server.add_registered_method_handlers(service, {name: _REFUSING})
 
     async def start(self) -> None:
         self._has_started = True
@@ -252,18 +278,25 @@ def listen_at(
         options = SERVER_OPTIONS + (limit if max_connections else ())
         if window_bytes is not None:
             options += (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", window_bytes))
-        server = registered(grpc.aio.server(options=options))
+        queues = _OwnQueues()
+        server = registered(grpc.aio.server(options=options, interceptors=[queues]))
         if certificates is None:
-            return Endpoint(server, server.add_insecure_port(address))
+            return Endpoint(server, server.add_insecure_port(address), _own_queues=queues)
         credentials = _server_credentials(certificates)
         if not certificates.accepts_clear_text:
-            return Endpoint(server, server.add_secure_port(address, credentials))
+            return Endpoint(
+                server, server.add_secure_port(address, credentials), _own_queues=queues
+            )
         tls_port = server.add_secure_port(f"{INNER_HOST}:0", credentials)
         clear_port = server.add_insecure_port(f"{INNER_HOST}:0")
         listening = listening_socket(*parse_address(setting, address))
         shared = SharedPort(listening, tls_port=tls_port, clear_port=clear_port)
         return Endpoint(
-            server, listening.getsockname()[1], shared, inner_ports=(tls_port, clear_port)
+            server,
+            listening.getsockname()[1],
+            shared,
+            inner_ports=(tls_port, clear_port),
+            _own_queues=queues,
         )
     except (OSError, RuntimeError) as error:
         reason = f"{error}: choose an address of this machine"

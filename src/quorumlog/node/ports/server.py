@@ -15,7 +15,7 @@ from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.service import PEER, PeerPort, PeerService
 from quorumlog.api.services import Services
 from quorumlog.api.serving.cut_off import StrandedClients
-from quorumlog.api.serving.grpc_handlers import GrpcHandlers
+from quorumlog.api.serving.grpc_handlers import BULK_METHODS, GrpcHandlers
 from quorumlog.api.serving.grpc_relay import GrpcRelay
 from quorumlog.api.serving.reflected_symbols import ReflectedSymbols
 from quorumlog.broker.broker import Broker
@@ -123,7 +123,7 @@ class NodeServer:
         sockets = AcceptedSockets(self._endpoint.inner_ports or [self._endpoint.port])
         self._stranded = StrandedClients(sockets, is_cut_off)
         handlers = GrpcHandlers(services, replication, listener, relay, sockets, self._stranded)
-        server.add_generic_rpc_handlers([handlers])
+        self._endpoint.serve(handlers, own_queues=BULK_METHODS)
         names = {path.split("/")[1] for path in services.methods}
         reflection.enable_server_reflection(sorted(names), server, ReflectedSymbols())
         await self.set_health(Health())
