@@ -46,6 +46,9 @@ _CONNECT_TIMEOUT_S = 1.0
 _PROPOSE_TIMEOUT_S = 12.0
 _IDENTIFY_TIMEOUT_S = 2.0
 """Includes the time to connect, which takes three round trips."""
+_BUSY_IDENTIFY_TIMEOUT_S = 12.0
+"""The limit once there is a connection. gRPC's own threads complete the handshake, so it shows that
+the address is right and the process runs, however busy its event loop is."""
 
 _PROPOSE = RemoteMethod("/quorumlog.peer.v1.Peer/Propose", peer_pb2.ProposeReply)
 _IDENTIFY = RemoteMethod("/quorumlog.peer.v1.Peer/Identify", peer_pb2.Introduction)
@@ -105,9 +108,10 @@ class GrpcPeerCalls(PeerCalls):
         async with open_channel(address, PROBE_OPTIONS, self._certificates) as channel:
             try:
                 request = peer_pb2.IdentifyRequest(node_id=caller or "")
-                reply = await _bind(channel, _IDENTIFY, request)(
-                    request, timeout=_IDENTIFY_TIMEOUT_S, metadata=self._metadata()
+                call = _bind(channel, _IDENTIFY, request)(
+                    request, timeout=_BUSY_IDENTIFY_TIMEOUT_S, metadata=self._metadata()
                 )
+                reply = await _unless_unconnected(call, channel)
             except grpc.aio.AioRpcError as error:
                 await self._check_tls(diagnosis_of(address, self._certificates), error)
                 raise _no_connection(error) from error
@@ -165,10 +169,27 @@ def _bind(channel: grpc.aio.Channel, method: RemoteMethod, request: Message) -> 
     )
 
 
+async def _unless_unconnected(call: Any, channel: grpc.aio.Channel) -> Any:
+    """Return the response to ``call``, or raise Unavailable if there is no connection in time."""
+
+    def check() -> None:
+        if channel.get_state() is not grpc.ChannelConnectivity.READY:
+            limit.reschedule(0)
+
+    timer = asyncio.get_running_loop().call_later(_IDENTIFY_TIMEOUT_S, check)
+    try:
+        async with asyncio.timeout(None) as limit:
+            return await call
+    except TimeoutError:
+        raise Unavailable(f"no answer within {_IDENTIFY_TIMEOUT_S:g} s") from None
+    finally:
+        timer.cancel()
+
+
 def _no_connection(error: grpc.aio.AioRpcError) -> QuorumlogError:
     """Return a readable error for an address at which no node responds."""
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return Unavailable(f"no answer within {_IDENTIFY_TIMEOUT_S:g} s")
+        return Unavailable(f"no answer within {_BUSY_IDENTIFY_TIMEOUT_S:g} s")
     reason = _CONNECT_ERROR.search(error.details() or "")
     return Unavailable(reason[1]) if reason is not None else error_from_rpc(error)
 

@@ -143,11 +143,11 @@ class PeerCalls(ABC):
         }
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
-        """Return the identity of the node that answers at ``address``, or raise within two seconds.
+        """Return the identity of the node that answers at ``address``.
 
         With ``caller``, the id of this node, the other node learns that this one is running.
-        The gRPC transport overrides this method. Its limit is the two seconds, which include the
-        time to connect.
+        The gRPC transport overrides this method. It waits two seconds for a connection, and longer
+        for the response of a node that has accepted one.
         """
         request = peer_pb2.IdentifyRequest(node_id=caller or "")
         return introduction_of(await self.call(address, "Identify", request, QUICK_TIMEOUT_S))
