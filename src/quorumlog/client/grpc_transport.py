@@ -437,12 +437,13 @@ class RelayedStream(DuplexStream[MessageT]):
     """A duplex stream through a proxy or another node. Their connection says nothing about the
     node, so the stream is open only when the headers of the response have arrived."""
 
+    open_limit_s = CONNECT_TIMEOUT_S
     _is_open = False
 
     async def wait_open(self) -> None:
         try:
             # A proxy may have passed this one call to a node that hangs.
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with asyncio.timeout(self.open_limit_s):
                 headers = await self._call.initial_metadata()
         except TimeoutError:
             raise not_sent(f"no node has accepted the stream at {self._address}") from None

@@ -12,12 +12,13 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, Final, TypeVar, cast
 
 from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routing.call_windows import Slot
 from quorumlog.client.routing.leader_calls import RENEWALS, LeaderCalls
-from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
@@ -142,10 +143,11 @@ class TableCalls:
         replicas.sort(key=lambda address: address != self._local.get(table))
         for address in replicas:
             if self._avoided.get(address, 0.0) <= self.clock.monotonic_s():
+                limit_s = self.nodes.attempt_limit_s(0, inf)
                 try:
                     async with self.nodes.at_any(address):
                         response = await self.nodes.call_once(
-                            address, TABLES_SERVICE + method, request, kind, FIRST_ATTEMPT_TIMEOUT_S
+                            address, TABLES_SERVICE + method, request, kind, limit_s
                         )
                 except InvalidArgument:
                     raise

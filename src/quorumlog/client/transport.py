@@ -77,6 +77,12 @@ async def wait_open(stream: Stream[Any]) -> None:
         await stream.wait_open()
 
 
+def allow_opening(stream: Stream[Any], limit_s: float) -> None:
+    """Set the time limit of :func:`wait_open`, if the stream has one."""
+    if hasattr(stream, "open_limit_s"):
+        stream.open_limit_s = limit_s
+
+
 class Connection(Protocol):
     """A connection to one node. It connects at the first call, and again after a failure.
 

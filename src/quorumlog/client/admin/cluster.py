@@ -15,7 +15,7 @@ from quorumlog import lazy
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.routing.leader_calls import LeaderCalls
-from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
@@ -427,7 +427,7 @@ class AdminClient:
         """Return None if the node does not respond."""
         from quorumlog.client.admin.problems import status_of
 
-        limit_s = min(FIRST_ATTEMPT_TIMEOUT_S, self._request_timeout_s)
+        limit_s = self._nodes.attempt_limit_s(0, self._request_timeout_s)
         try:
             status = await self._nodes.connection(address).unary(
                 ADMIN_SERVICE + "Status", pb.ClusterStatusRequest(), pb.ClusterStatus, limit_s

@@ -13,7 +13,6 @@ from typing import Final
 
 from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages
 from quorumlog.client.consuming.reader import ReaderServices
-from quorumlog.client.routing.nodes import attempt_limit_s
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -123,7 +122,7 @@ class FollowerReads:
         """Return the response of a follower, or None if it fails or remains behind."""
         request = _with(request, allow_follower=True, topic_id=self._topic_id)
         offset = request.start.offset
-        limit_s = attempt_limit_s(0, inf, request.max_wait_ms / 1000)
+        limit_s = self._services.nodes.attempt_limit_s(0, inf, request.max_wait_ms / 1000)
         delays_s = iter(_CATCH_UP_DELAYS_S)
         while True:
             try:

@@ -27,7 +27,7 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 from quorumlog.client.routing.call_windows import Slot
-from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
@@ -157,7 +157,7 @@ class _Call(LeaderSearch[MessageT]):
         A renewal cannot wait for those. And a proxy may pass a single call to a node that hangs.
         """
         if self.lane is RENEWALS or self.nodes.is_relayed(address):
-            return attempt_limit_s(self.failures, remaining_s, self.held_s)
+            return self.nodes.attempt_limit_s(self.failures, remaining_s, self.held_s)
         return max(remaining_s, 0.001)
 
     async def _send(self, address: str, limit_s: float) -> MessageT:

@@ -13,23 +13,26 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from copy import copy
+from functools import partial
 from typing import Any, Final, Generic
 from weakref import WeakSet
 
 from google.protobuf.message import Message
 
 from quorumlog.client.routing.one_cluster import GET_METADATA, OneCluster, ask_cluster
-from quorumlog.client.routing.retry import can_retry
+from quorumlog.client.routing.retry import PROBE_S, can_retry
 from quorumlog.client.transport import (
     Connection,
     MessageT,
     RelayingConnector,
     Stream,
+    allow_opening,
     deliver_responses,
     is_connected,
     wait_open,
 )
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import not_sent
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks
@@ -37,7 +40,6 @@ from quorumlog.runtime.tasks import Tasks
 HEAD_START_S: Final = 0.25
 """The node's own address is tried alone for this time. A firewall may drop its packets."""
 
-_PROBE_S: Final = 2.0
 _FIRST_PAUSE_S: Final = 1.0
 _LONGEST_PAUSE_S: Final = 60.0
 """The pauses between direct probes while calls are relayed."""
@@ -96,7 +98,7 @@ class NodePath:
         except OutcomeUnknown:
             # Nodes answer this call at once, so the relaying one may be silent. A load balancer
             # can give a new connection to another node.
-            is_silent = method == GET_METADATA and timeout_s >= _PROBE_S
+            is_silent = method == GET_METADATA and timeout_s >= PROBE_S
             if is_silent and connection is self._relays.get(self._server):
                 await self._close_relay(self._server)
             raise
@@ -112,6 +114,7 @@ class NodePath:
             stream = connection.stream(method, response_type, request)
             if connection is not self._direct:
                 self._relayed_streams.add(stream)
+                allow_opening(stream, self._cluster.patience.limit_s())
             return stream
 
         connection = self._known()
@@ -192,7 +195,7 @@ class NodePath:
     async def _probe_directly(self) -> QuorumlogError | None:
         connection = self._connector.connect(self._address)
         try:
-            metadata = await ask_cluster(connection, _PROBE_S)
+            metadata = await self._ask(connection, "")
             # A container may advertise 127.0.0.1:7400, where its host runs another node.
             if self._cluster.id not in ("", metadata.cluster_id):
                 self._stranger = self._stranger or connection
@@ -213,7 +216,7 @@ class NodePath:
         if server not in self._relays:
             self._relays[server] = self._connector.connect_through(server, self._address)
         try:
-            metadata = await ask_cluster(self._relays[server], _PROBE_S)
+            metadata = await self._ask(self._relays[server], server)
         except (OutcomeUnknown, Closed):
             await self._close_relay(server)
             return not_sent(f"{self._address} does not respond through {server}")
@@ -228,6 +231,26 @@ class NodePath:
                 self._tasks.start(self._keep_probing(), f"keep-probing-{self._address}")
             self._server = server
         return None
+
+    async def _ask(self, connection: Connection, server: str) -> pb.Metadata:
+        """``server`` is empty if ``connection`` is direct."""
+        patience = self._cluster.patience
+        try:
+            return await ask_cluster(connection, patience.limit_s())
+        except QuorumlogError as error:
+            patience.note_failure(error, (self._address, server), partial(self._measure, server))
+            raise
+
+    async def _measure(self, server: str, timeout_s: float) -> None:
+        """On a connection of its own, because a search closes those that time out."""
+        if server:
+            connection = self._connector.connect_through(server, self._address)
+        else:
+            connection = self._connector.connect(self._address)
+        try:
+            await ask_cluster(connection, timeout_s)
+        finally:
+            await connection.close()
 
     async def _keep_probing(self) -> None:
         pause_s = _FIRST_PAUSE_S

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.call_windows import FOR_NODE, FOR_PARTITION, CallWindows, Slot
 from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.retry import Outages, can_retry, gave_up, naming
+from quorumlog.client.routing.retry import Outages, Patience, can_retry, gave_up, naming
 from quorumlog.client.transport import (
     AddressedConnector,
     Connection,
@@ -79,14 +79,6 @@ def server_address(server: str) -> str:
     return address
 
 
-def attempt_limit_s(failures: int, remaining_s: float, held_s: float = 0.0) -> float:
-    """Return the time limit of an attempt after ``failures`` failed ones. A node may wait up to
-    ``held_s`` before it responds."""
-    # Not exponential: that would overflow after some hundred failures.
-    longest_s = min(FIRST_ATTEMPT_TIMEOUT_S * (1 + failures), LONGEST_ATTEMPT_TIMEOUT_S)
-    return max(min(remaining_s, held_s + longest_s), 0.001)
-
-
 class Nodes:
     """The connections of a client, one per address: of the servers that the user named, and of the
     nodes that the cluster lists.
@@ -108,6 +100,7 @@ class Nodes:
         """That of the client, and of its producers and consumers."""
         self.clock = LoopClock()
         self.outages = Outages()
+        self.patience = Patience()
         self.call_windows = CallWindows(FOR_PARTITION, self.clock.time)
         self.node_windows = CallWindows(FOR_NODE, self.clock.time)
         self.watch: LeaderWatch | None = None
@@ -132,7 +125,7 @@ class Nodes:
         if not isinstance(connector, AddressedConnector):
             from quorumlog.client.routing import one_cluster
 
-            self._cluster = one_cluster.OneCluster(self.connection)
+            self._cluster = one_cluster.OneCluster(self.connection, self.patience)
         self._tls_cause = ""
         self._closed = False
 
@@ -181,6 +174,13 @@ class Nodes:
 
     def is_silent(self, address: str) -> bool:
         return self.watch is not None and self.watch.is_silent(address)
+
+    def attempt_limit_s(self, failures: int, remaining_s: float, held_s: float = 0.0) -> float:
+        """Return the time limit of an attempt after ``failures`` failed ones. A node may wait up to
+        ``held_s`` before it responds."""
+        # Not exponential: that would overflow after some hundred failures.
+        usual_s = min(FIRST_ATTEMPT_TIMEOUT_S * (1 + failures), LONGEST_ATTEMPT_TIMEOUT_S)
+        return max(min(remaining_s, held_s + self.patience.limit_s(usual_s)), 0.001)
 
     def at_leader(self, address: str, partition: Partition, held_s: float = 0.0) -> Wait:
         """Return a wait that is moved when another node leads ``partition``. The node may hold its
@@ -267,7 +267,9 @@ class Nodes:
             if type(error) in (Unavailable, OutcomeUnknown):
                 if self._preferred == address:
                     self._preferred = None
-                self._answered |= error.is_answer
+                self._answered |= error.is_answer or self._is_busy(address, error)
+                if self._cluster is not None:
+                    self._cluster.note_failure(address, error)
             else:
                 self._answered = True
             raise
@@ -276,6 +278,12 @@ class Nodes:
         self._answered = True
         self._preferred = address
         return response
+
+    def _is_busy(self, address: str, error: QuorumlogError) -> bool:
+        """Whether the address is right, although a call has got no response. gRPC completes the
+        handshake of a connection outside of its queues, but not in a stopped process."""
+        connection = self._connections.get(address)
+        return isinstance(error, OutcomeUnknown) and getattr(connection, "is_connected", False)
 
     async def call(
         self,
@@ -334,15 +342,15 @@ class Nodes:
         too_old: NodeTooOld | None = None
         refusal: Unavailable | None = None
         while True:
-            await self.choose_cluster(attempt_limit_s(0, deadline_s - clock.time()))
+            await self.choose_cluster(self.attempt_limit_s(0, deadline_s - clock.time()))
             for address in self.candidates():
                 # A silent node is the last resort. Leaving a slow one would put a write in doubt.
                 stays = doubt is not None or self.is_silent(address)
-                limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
+                limit_s = self.attempt_limit_s(rounds, deadline_s - clock.time())
                 try:
                     async with self.at_any(address, stays=stays):
                         await self._confirm_cluster(address, limit_s)
-                        limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
+                        limit_s = self.attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
                         return await self.call_once(
                             address, method, request, response_type, limit_s
                         )
@@ -447,6 +455,7 @@ class Nodes:
         async with contextlib.AsyncExitStack() as stack:
             for connection in connections:
                 stack.push_async_callback(connection.close)
+            await self.patience.close()
 
 
 def _not_open(partition: str, connector: AddressedConnector) -> Unavailable:

@@ -10,8 +10,10 @@ Calls for a partition need no check, because the id of their topic is valid in o
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
+from quorumlog.client.routing.retry import Patience
 from quorumlog.client.transport import ADMIN_SERVICE, Connection
 from quorumlog.errors import (
     OutcomeUnknown,
@@ -28,9 +30,6 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import start_task
 
 GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
-
-SURVEY_TIMEOUT_S: Final = 2.0
-"""The time limit of a survey to which no node responds."""
 
 _MEMBER_WAIT_S: Final = 0.05
 _STRANGER_WAIT_S: Final = 0.3
@@ -49,7 +48,10 @@ class OneCluster:
         stranger: says which address has led to another cluster, until the own one responds again.
     """
 
-    def __init__(self, connection: Callable[[str], Connection]) -> None:
+    def __init__(
+        self, connection: Callable[[str], Connection], patience: Patience | None = None
+    ) -> None:
+        self.patience = patience or Patience()
         self.id = ""
         self.stranger = ""
         self._predecessor = ""
@@ -71,7 +73,7 @@ class OneCluster:
         surveys = self._surveys
         async with self._choosing:
             if surveys == self._surveys and not self.id:
-                limit_s = min(timeout_s, SURVEY_TIMEOUT_S)
+                limit_s = min(timeout_s, self.patience.limit_s())
                 answers = _without_replaced(await self._survey(servers, limit_s))
                 self._surveys += 1
                 self._conflict = _conflict_of(answers)
@@ -90,6 +92,7 @@ class OneCluster:
         except QuorumlogError as error:
             if error.is_answer:
                 return  # a node without a majority only tells its status
+            self.note_failure(address, error)
             if isinstance(error, OutcomeUnknown):
                 raise not_sent(f"{address} does not respond: {error}") from error
             if isinstance(error, Unavailable):
@@ -111,7 +114,7 @@ class OneCluster:
             self._adopt(metadata)
             return
         others = [each for each in known if each != address]
-        answers = await self._survey(others, SURVEY_TIMEOUT_S)
+        answers = await self._survey(others, self.patience.limit_s())
         if self.id == metadata.cluster_id:
             return  # a concurrent call has followed the restore
         own = [each for each in answers.values() if each.cluster_id == self.id]
@@ -134,6 +137,13 @@ class OneCluster:
         _log.warning("cluster_replaced", cluster_id=metadata.cluster_id, old_cluster_id=self.id)
         self._adopt(metadata)
 
+    def note_failure(self, address: str, error: QuorumlogError) -> None:
+        """After a timeout, find out whether the node is only slow."""
+        self.patience.note_failure(error, address, partial(self._probe, address))
+
+    async def _probe(self, address: str, timeout_s: float) -> None:
+        await ask_cluster(self._connection(address), timeout_s)
+
     def _adopt(self, metadata: pb.Metadata) -> None:
         self.id = metadata.cluster_id
         self._predecessor = metadata.restored.cluster_id
@@ -153,6 +163,7 @@ class OneCluster:
                 metadata = await ask_cluster(self._connection(address), timeout_s)
             except QuorumlogError as error:
                 if not error.is_answer:
+                    self.note_failure(address, error)
                     return
             else:
                 listed = {node.address for node in metadata.nodes}

@@ -1,6 +1,8 @@
-"""What the failures of a client's requests mean: for a retry, and for the handlers that wait."""
+"""What the failures of a client's requests mean: for a retry, for its time limit, and for the
+handlers that wait."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from copy import copy
 from math import inf
@@ -16,8 +18,17 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.runtime.calling_thread import client_time_s
+from quorumlog.runtime.tasks import Tasks
 
 LATE_S: Final = 0.5
+
+PROBE_S: Final = 2.0
+"""The usual time limit of a request for metadata, which a node answers at once."""
+
+_LONGEST_DELAY_S: Final = 20.0
+"""A node that takes longer is not slow, but silent."""
+_UNUSED_S: Final = 60.0
+_REFUSED_PAUSE_S: Final = 0.25
 
 
 def can_retry(error: QuorumlogError) -> bool:
@@ -53,6 +64,59 @@ def naming(where: str, error: QuorumlogError) -> QuorumlogError:
     return (
         Unavailable(f"{where} cannot be reached: {error}") if type(error) is Unavailable else error
     )
+
+
+class Patience:
+    """Extends a client's time limits while a node is slow (docs/design/overload.md#timers).
+
+    A timeout does not tell a slow node from a silent one. So it starts a *measurement*: one probe
+    after the other, each with much more time, until they are prompt or fail. Only their answers
+    extend the limits, so a silent node extends none.
+    """
+
+    def __init__(self) -> None:
+        self._delays_s: dict[Hashable, float] = {}
+        """By path, for the measurements that run."""
+        self._used_s = 0.0
+        self._tasks = Tasks()
+
+    def limit_s(self, usual_s: float = PROBE_S) -> float:
+        """Return the time after which to give up on a node. Any thread may call this."""
+        if not self._delays_s:
+            return usual_s
+        self._used_s = client_time_s()
+        return max(usual_s, 2 * max(self._delays_s.copy().values(), default=0.0))
+
+    def note_failure(
+        self, error: QuorumlogError, path: Hashable, probe: Callable[[float], Awaitable[object]]
+    ) -> None:
+        """Measure ``path`` if ``error`` may be a timeout. ``probe`` takes a time limit."""
+        is_silence = isinstance(error, OutcomeUnknown) and not (
+            error.is_answer or error._signals_overload
+        )
+        if is_silence and path not in self._delays_s and not self._tasks.was_closed:
+            self._delays_s[path] = 0.0
+            self._used_s = client_time_s()
+            task = self._tasks.start(self._measure(path, probe), f"measure-{path}")
+            task.add_done_callback(lambda _: self._delays_s.pop(path))
+
+    async def _measure(self, path: Hashable, probe: Callable[[float], Awaitable[object]]) -> None:
+        while (began_s := client_time_s()) < self._used_s + _UNUSED_S:
+            try:
+                await probe(_LONGEST_DELAY_S)
+            except QuorumlogError as error:
+                if error._signals_overload:
+                    await asyncio.sleep(_REFUSED_PAUSE_S)
+                    continue
+                if not error.is_answer:
+                    return
+            # One quick answer may have been luck.
+            self._delays_s[path] = max(client_time_s() - began_s, self._delays_s[path] / 2)
+            if 2 * self._delays_s[path] <= PROBE_S:
+                return
+
+    async def close(self) -> None:
+        await self._tasks.close()
 
 
 class Outages:

@@ -58,9 +58,6 @@ _log = get_logger(__name__)
 _GET_METADATA: Final = ADMIN_SERVICE + "GetMetadata"
 _MAX_UINT32: Final = (1 << 32) - 1
 
-METADATA_TIMEOUT_S: Final = 2.0
-"""Time limit of one metadata call. Then another node is tried."""
-
 UNKNOWN_TOPIC_RETRY_S: Final = 0.15
 """Nodes before release 0.7 that do not know a topic are asked again after this time: they receive a
 new topic with the next heartbeat, after its creation has returned."""
@@ -267,7 +264,10 @@ class Routes:
     async def probe(self, address: str, topic: str) -> pb.Metadata:
         # Not `call_once`: a probe is no reason to prefer a node, and no request for the metrics.
         return await self._nodes.connection(address).unary(
-            _GET_METADATA, pb.MetadataRequest(topics=[topic]), pb.Metadata, METADATA_TIMEOUT_S
+            _GET_METADATA,
+            pb.MetadataRequest(topics=[topic]),
+            pb.Metadata,
+            self._nodes.patience.limit_s(),
         )
 
     def witnesses(self, partition: Partition | None, suspect: str) -> list[str]:
@@ -422,7 +422,7 @@ class Routes:
     async def _refresh(self, topic: str, avoid: str | None) -> _Topic | QuorumlogError:
         """An error is returned, not raised, because several callers wait for this task."""
         try:
-            await self._nodes.choose_cluster(METADATA_TIMEOUT_S)
+            await self._nodes.choose_cluster(self._nodes.patience.limit_s())
             return await self._fetch_metadata(topic, avoid)
         except WrongCluster as error:
             return error
@@ -487,7 +487,7 @@ class Routes:
         """Return the metadata from one node, and cache what it says about the whole cluster."""
         request = pb.MetadataRequest(topics=topics, min_partitions=min_partitions)
         metadata = await self._nodes.call_once(
-            address, _GET_METADATA, request, pb.Metadata, METADATA_TIMEOUT_S
+            address, _GET_METADATA, request, pb.Metadata, self._nodes.patience.limit_s()
         )
         if not metadata.nodes:
             raise Unavailable(f"{address} has not joined its cluster yet")
