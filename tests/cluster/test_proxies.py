@@ -19,7 +19,14 @@ from quorumlog.testing import Cluster
 from support.certificates import Issuer, settings_of
 from support.group_members import records_of, send
 from support.permissions import token_settings
-from support.proxies import PROXIES, default_limits, retried, running_proxy, unreachable
+from support.proxies import (
+    NEWEST_PROXIES,
+    PROXIES,
+    default_limits,
+    retried,
+    running_proxy,
+    unreachable,
+)
 from support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -230,6 +237,14 @@ def all_but(kind):
 
 @pytest.mark.parametrize("kind", PROXIES)
 async def test_small_and_large_loads_pass(site, kind):
+    async with behind(site, kind, checks_readiness=True) as programs:
+        for program in programs:
+            await program.write(500)
+            await program.write(2, 900_000)
+
+
+@pytest.mark.parametrize("kind", NEWEST_PROXIES)
+async def test_small_and_large_loads_pass_the_newest_versions(site, kind):
     async with behind(site, kind, checks_readiness=True) as programs:
         for program in programs:
             await program.write(500)

@@ -31,9 +31,11 @@ PROXIES: Final = (
     "Traefik, HTTP/2",
 )
 """The headings of the configurations."""
+NEWEST_PROXIES: Final = tuple(f"{kind} (newest)" for kind in PROXIES if "Traefik" not in kind)
+"""The same with the programs that ``.ci/install`` puts in .cache, instead of the system's."""
 
 _PAGE: Final = Path(__file__).parents[2] / "docs/operations/proxies.md"
-_TRAEFIK: Final = Path(__file__).parents[2] / ".cache/traefik/bin"
+_CACHE: Final = Path(__file__).parents[2] / ".cache"
 _RAISED_LIMITS: Final = (
     r".*(client_max_body_size|max.concurrent.streams|maxConcurrent|http-reuse).*\n"
 )
@@ -49,8 +51,8 @@ def running_proxy(
     http_addresses: Sequence[str] = (),
     address: str = "",
 ) -> Iterator[str]:
-    """Yield the address of one of ``PROXIES`` in front of up to three ``servers``. The test is
-    skipped if the program is missing.
+    """Yield the address of one of ``PROXIES`` or ``NEWEST_PROXIES`` in front of up to three
+    ``servers``. The test is skipped if the program is missing.
 
     Args:
         tls: the files of an HTTP/2 proxy, which then uses TLS on both sides.
@@ -62,11 +64,12 @@ def running_proxy(
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="proxy-")))
         address = address or text_of(stack.enter_context(reserve_port()).getsockname())
         place = parse_address("address", address)
-        text = _with_addresses(_documented(kind), address, servers)
+        text = _with_addresses(_documented(kind.removesuffix(" (newest)")), address, servers)
         text = _with_checks(text, http_addresses, has_tls=tls is not None)
         text = _without_tls(text) if tls is None else _with_files(text, tls, folder)
-        prepare = {"nginx": _nginx, "HAProxy": _haproxy, "Traefik": _traefik}[kind.split(",")[0]]
-        process = stack.enter_context(subprocess.Popen(prepare(edit(text), folder)))
+        program = program_of(kind)
+        prepare = {"nginx": _nginx, "haproxy": _haproxy, "traefik": _traefik}[program.name]
+        process = stack.enter_context(subprocess.Popen(prepare(program, edit(text), folder)))
         stack.callback(process.kill)
 
         def listens() -> bool:
@@ -76,6 +79,16 @@ def running_proxy(
 
         wait_for(f"{kind} listens", listens)
         yield address
+
+
+def program_of(kind: str) -> Path:
+    """Return the program of a proxy, or skip the test."""
+    name = kind.split(",")[0].lower()
+    folders = [str(_CACHE / name / "bin")]
+    if kind not in NEWEST_PROXIES:
+        folders = [*os.get_exec_path(), "/usr/sbin", *folders]
+    path = shutil.which(name, path=os.pathsep.join(folders))
+    return Path(path or pytest.skip(f"the program for {kind} is not installed"))
 
 
 @contextmanager
@@ -149,34 +162,31 @@ def _with_files(text: str, tls: Tls, folder: Path) -> str:
     return text.replace("/etc/proxy", str(folder))
 
 
-def _nginx(text: str, folder: Path) -> list[str]:
+def _nginx(program: Path, text: str, folder: Path) -> list[str]:
     """Return the command for one process that writes only to ``folder``."""
+    if program.is_relative_to(_CACHE):
+        text = text.replace("/usr/lib/nginx", str(_CACHE / "nginx/lib/nginx"))
     for module in re.findall(r"load_module (.*);", text):
         if not Path(module).exists():
             pytest.skip(f"{module} is not installed")
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)
-    own = f"daemon off; master_process off; pid {folder}/pid;"
+    # The default group of some builds does not exist on Debian.
+    user = f"user {folder.owner()} {folder.group()};"
+    own = f"daemon off; master_process off; pid {folder}/pid; {user}"
     (folder / "config").write_text(text.replace("http {", "http {" + paths) + own)
-    return [_find("nginx"), "-e", "stderr", "-c", str(folder / "config")]
+    return [str(program), "-e", "stderr", "-c", str(folder / "config")]
 
 
-def _haproxy(text: str, folder: Path) -> list[str]:
+def _haproxy(program: Path, text: str, folder: Path) -> list[str]:
     (folder / "config").write_text(text)
     # Without -n, it allocates memory for as many connections as it may open files.
-    return [_find("haproxy"), "-db", "-n", "400", "-f", str(folder / "config")]
+    return [str(program), "-db", "-n", "400", "-f", str(folder / "config")]
 
 
-def _traefik(text: str, folder: Path) -> list[str]:
+def _traefik(program: Path, text: str, folder: Path) -> list[str]:
     static, routes = text.replace("/etc/proxy", str(folder)).split("---\n")
     offline = "global: {checkNewVersion: false, sendAnonymousUsage: false}\n"
     (folder / "traefik.yml").write_text(static + offline)
     (folder / "routes.yml").write_text(routes)
-    return [_find("traefik"), f"--configFile={folder}/traefik.yml"]
-
-
-def _find(program: str) -> str:
-    path = shutil.which(
-        program, path=os.pathsep.join([*os.get_exec_path(), "/usr/sbin", str(_TRAEFIK)])
-    )
-    return path or pytest.skip(f"{program} is not installed")
+    return [str(program), f"--configFile={folder}/traefik.yml"]
