@@ -49,7 +49,7 @@ _STDERR = pytest.StashKey[int]()
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    for name in ("abandoned_logs", "durations", "risks", "shares", "skips"):
+    for name in ("abandoned_logs", "durations", "risks", "shares", "skips", "eager_tasks"):
         pluginmanager.import_plugin(f"support.{name}")
 
 

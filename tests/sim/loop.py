@@ -277,9 +277,16 @@ class SimLoop(asyncio.BaseEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> SimTask:
+        """A task factory cannot create a ``SimTask``. Any factory stands for the eager one."""
+        eager = {} if self.get_task_factory() is None else {"eager_start": True}
+        return self._new_task(coro, name, context=context, **eager)
+
+    def _new_task(
+        self, work: Coroutine[Any, Any, Any], name: str | None, **options: Any
+    ) -> SimTask:
         self._task_count += 1
         number = self._task_count
-        return SimTask(coro, number, loop=self, name=name or f"task-{number}", context=context)
+        return SimTask(work, number, loop=self, name=name or f"task-{number}", **options)
 
     def run_in_executor(
         self, executor: object, func: Callable[[*Arguments], Value], *args: *Arguments
@@ -310,7 +317,8 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def spawn(self, process: Process, work: Coroutine[Any, Any, Any], name: str) -> SimTask:
         """Run ``work`` as a task of ``process``. If it fails, the run fails."""
-        task = self.create_task(work, name=f"{process.name}/{name}", context=process.context())
+        # Never eager, because the process may be paused.
+        task = self._new_task(work, f"{process.name}/{name}", context=process.context())
         task.add_done_callback(self._spawned_ended)
         return task
 
