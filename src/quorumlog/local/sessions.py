@@ -117,9 +117,7 @@ class Session(Link):
                 raise ProtocolError(f"call {call} is open already")
             if kind == calls.OPEN:
                 self._streams[call] = Messages(self, call)
-            serving = start_task(self._serve(call, payload))
-            if not serving.done():  # the program's loop may start its tasks eagerly
-                self._tasks[call] = serving
+            self._tasks[call] = start_task(self._serve(call, payload))
         elif kind == calls.CANCEL:
             task = self._tasks.get(call)
             if task is not None:

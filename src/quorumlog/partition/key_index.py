@@ -18,7 +18,7 @@ through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_rea
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -219,7 +219,7 @@ class PartitionKeyIndex:
         if self._advancing is None and (
             self._damage is not None or self._index.covered_index < self.replica.applied_index
         ):
-            self._advancing = _start(self._advance())
+            self._advancing = start_task(self._advance())
 
     async def _advance(self) -> None:
         try:
@@ -296,7 +296,7 @@ class PartitionKeyIndex:
             self.replica.reads.report(log.positions.damage)
             log.positions.damage = None
         if self._maintaining is None and self._needs_maintenance():
-            self._maintaining = _start(self._maintain())
+            self._maintaining = start_task(self._maintain())
 
     def _needs_maintenance(self) -> bool:
         if self._has_more_steps:
@@ -663,12 +663,6 @@ class PartitionKeyIndex:
         self._damage = error
         self.advance()
         return NotLeader("the key index of this partition is damaged, and is being rebuilt")
-
-
-def _start(work: Coroutine[None, None, None]) -> asyncio.Task[None] | None:
-    """The task of ``work``. None: it has ended already, as an eager task can."""
-    task = start_task(work)
-    return None if task.done() else task
 
 
 def _closed() -> NotLeader:

@@ -164,10 +164,8 @@ class KeyLookups:
             following = self._following
             if following is None:
                 # In a task, because the cancellation of this call would not stop the thread.
-                following = start_task(self._follow_in_thread())
+                following = self._following = start_task(self._follow_in_thread())
                 following.add_done_callback(retrieve_error)
-                if not following.done():  # the program's loop may start its tasks eagerly
-                    self._following = following
             await asyncio.wait([following])
             self._check_serves()
             following.result()

@@ -176,7 +176,6 @@ class CallGroups(Generic[K, Q, R]):
             group.start = loop.create_future()
 
         async def send() -> None:
-            await asyncio.sleep(0)  # an eager task would send the group without its first call
             # The calls are then sent alone, and raise such an error in their own tasks.
             with suppress(Exception):
                 await self._send_group(key, group, _CROWDED_WAIT_S)
