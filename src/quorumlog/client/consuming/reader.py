@@ -162,6 +162,8 @@ class PartitionReader(Generic[V]):
         )
         self._node_has_tail = False
         """Whether the last response has offered the shared stream."""
+        self._subscribed_at = ""
+        """The node of its last subscription to a shared stream."""
         self._failures = 0
         """The attempts that have failed since the last response."""
         self._released_offset = offset
@@ -399,6 +401,9 @@ class PartitionReader(Generic[V]):
         A reader that has caught up moves to the node's ``Tail`` stream, which all such readers of
         the client share. One of many readers begins there, unless it was reading a backlog or is
         paused. A paused one would fill the budget again, right after its pages were dropped.
+
+        It does not begin there twice in a row at one node. A stream that fails again and again
+        would otherwise keep it from records that ``Consume`` delivers.
         """
         if not self._options.follow:
             if await self._catch_up(address):
@@ -406,7 +411,8 @@ class PartitionReader(Generic[V]):
             return
         with self._services.tails.reading_from(address) as is_one_of_many:
             is_behind = self._has_read and self._fetched_offset < self.high_watermark
-            if is_one_of_many and not (is_behind or self.account.is_paused):
+            has_returned = address == self._subscribed_at
+            if is_one_of_many and not (is_behind or has_returned or self.account.is_paused):
                 await self._read_shared_stream(address)
             while await self._catch_up(address):
                 if not (self._node_has_tail and await self._read_shared_stream(address)):
@@ -524,6 +530,7 @@ class PartitionReader(Generic[V]):
         Returns False if the node has refused it.
         """
         self._enter(ReaderState.ON_SHARED_STREAM)
+        self._subscribed_at = address
         request = self._request(follow=True)
         request.max_bytes = min(request.max_bytes, tail.MAX_UNREAD_BYTES)
         request.max_lag_bytes = tail.MAX_LAG_BYTES
