@@ -4,7 +4,6 @@ import asyncio
 from typing import Final
 
 from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Draft
 from quorumlog.partition.values import ProduceAck
 from quorumlog.protocol.topic_id import TopicId
@@ -50,7 +49,7 @@ class AppendQueue:
             draft = Draft.of(b"".join(records), len(records))
             try:
                 ack = await self._relay.append(*self._place, draft, self._topic_id)
-            except QuorumlogError as error:
+            except Exception as error:  # also a bug, or the stream would wait for ever
                 if not outcomes[0].done():
                     outcomes[0].set_exception(error)
                     outcomes[0].exception()  # retrieved, so that asyncio does not log it

@@ -271,3 +271,15 @@ async def test_every_call_is_an_error_without_a_cluster(
     )
     for call in calls:
         assert type(await failure(call)) is Unavailable
+
+
+async def test_a_bug_in_an_append_ends_a_stream(service, caller, monkeypatch) -> None:
+    async def append(*arguments):
+        raise KeyError("a bug")
+
+    async def requests():
+        yield record(b"a")
+
+    monkeypatch.setattr(LeaderRelay, "append", append)
+    with pytest.raises(KeyError):
+        await anext(service.ProduceStream(duplex_of(requests()), caller))

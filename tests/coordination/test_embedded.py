@@ -28,6 +28,7 @@ from quorumlog import (
     WrongContext,
 )
 from quorumlog.coordination import embedded
+from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.embedded import opening
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime.background_loop import BackgroundLoop, _Call
@@ -355,3 +356,17 @@ def test_a_program_needs_no_grpc_and_can_fork_and_end_without_closing(tmp_path):
     command = [sys.executable, *warnings, "-c", _PROGRAM, tmp_path]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.stdout.split(), done.stderr) == (["refused", "False"], "")
+
+
+@simulated
+async def test_a_write_does_not_wait_for_a_flush_that_a_bug_has_ended(
+    tmp_path, virtual, monkeypatch
+):
+    def report_flushed(log):
+        raise KeyError("a bug")
+
+    async with tables_in(tmp_path) as tables:
+        await tables.table("t").put("a", b"1")
+        monkeypatch.setattr(EmbeddedTableLog, "_report_flushed", report_flushed)
+        with pytest.raises(OutcomeUnknown, match="on the disk"):
+            await tables.table("t").put("a", b"2")

@@ -28,7 +28,7 @@ from quorumlog.ports import Executor
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.runtime.scheduler import Work
-from quorumlog.runtime.tasks import start_task
+from quorumlog.runtime.tasks import start_task, unexpected
 from quorumlog.tables.rows import committed_batches
 
 
@@ -85,10 +85,14 @@ class EmbeddedTableLog:
             while self._waiting:
                 await self._executor.run(self._log._commits.flush)
                 self._report_flushed()
-        except QuorumlogError as error:
+        except Exception as error:
             self.term = 0
-            self._failure = error
-            self._committed.close(error)
+            self._failure = (
+                error
+                if isinstance(error, QuorumlogError)
+                else unexpected(error, "a flush of the table")
+            )
+            self._committed.close(self._failure)
             self._fail(OutcomeUnknown(f"the change may or may not be on the disk: {error}"))
         finally:
             self._flushing = None

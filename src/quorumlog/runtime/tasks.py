@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from contextvars import Context
 from typing import Any, Final, TypedDict, TypeVar, Unpack, cast
 
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import InvariantViolation, QuorumlogError
 
 _CLEANUP_S: Final = 1.0
 _RECOVERY_DELAY_S: Final = 0.05
@@ -177,6 +177,25 @@ def after_cancellation(
             task.get_loop().call_later(_RECOVERY_DELAY_S, recover)
 
     task.add_done_callback(on_done)
+
+
+def after_failure(task: "asyncio.Task[Any]", fail: Callable[[QuorumlogError], None]) -> None:
+    """Call ``fail`` if ``task`` raises, so that nobody goes on waiting for its work. This is for
+    tasks that handle the errors which they expect."""
+
+    def on_done(_: object) -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            fail(unexpected(error, f"the task {task.get_name()!r}"))
+
+    task.add_done_callback(on_done)
+
+
+def unexpected(error: BaseException, where: str) -> InvariantViolation:
+    """Return the error for those who wait for work that a bug has ended."""
+    failure = InvariantViolation(f"{where} has failed with {type(error).__qualname__}: report this")
+    failure.__cause__ = error
+    return failure
 
 
 def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":

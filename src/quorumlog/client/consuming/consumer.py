@@ -231,7 +231,7 @@ class Consumer(StandaloneSource[V]):
             self.topic, expected_id, self._options.request_timeout_s, self._begin_in
         )
         if self._options.follow:
-            self._tasks.start(self._watch_topic(), f"watch-{self.topic}")
+            self._start_task(self._watch_topic(), f"watch-{self.topic}")
 
     async def _begin_in(self, layout: TopicLayout) -> None:
         """Begin to read the topic with this layout."""
@@ -304,7 +304,7 @@ class Consumer(StandaloneSource[V]):
         options = self._options
         reads_all = self._partitions_option is None and options.follow and options.end is None
         if reads_all and (self._adding_task is None or self._adding_task.done()):
-            self._adding_task = self._tasks.start(self._add_partitions(), f"add-{self.topic}")
+            self._adding_task = self._start_task(self._add_partitions(), f"add-{self.topic}")
 
     async def _add_partitions(self) -> None:
         """Read the partitions that were added since the consumer was opened.

@@ -114,7 +114,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
             self._opening = None
         self._is_open = True
         if self._finder.prefixes and not self._is_bounded:
-            self._tasks.start(self._finder.watch(self._update, self._fail), "find-topics")
+            self._start_task(self._finder.watch(self._update, self._fail), "find-topics")
         return None
 
     async def _open_all(
@@ -136,7 +136,7 @@ class MultiTopicConsumer(StandaloneSource[V]):
         for topic in found:
             if topic not in self._consumers and topic not in self._adding:
                 self._adding.add(topic)
-                self._tasks.start(self._add_later(topic), f"add-{topic}")
+                self._start_task(self._add_later(topic), f"add-{topic}")
 
     async def _add_later(self, topic: str) -> None:
         """Read a topic that has appeared after ``open``, from its first record.

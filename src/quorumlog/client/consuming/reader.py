@@ -56,6 +56,7 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.cursor import Position
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import Tasks, unexpected
 from quorumlog.tracing import hooks
 from quorumlog.types import LOSS_STEP, MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V, count_without_losses
 
@@ -117,7 +118,7 @@ class ReaderOptions(Generic[V]):
 
 
 class PartitionReader(Generic[V]):
-    """The reader of one partition for one consumer. One task calls :meth:`run`.
+    """The reader of one partition for one consumer.
 
     ``on_ready`` is called when there is a new page, an error, or the end. ``on_partitions`` is
     called with each reported number of partitions of the topic.
@@ -201,7 +202,7 @@ class PartitionReader(Generic[V]):
 
     def _fail(self, error: QuorumlogError) -> None:
         self.error = error
-        if not self.ended:
+        if self._state not in (ReaderState.ENDED, ReaderState.FAILED):
             self._enter(ReaderState.FAILED)
 
     @property
@@ -297,6 +298,22 @@ class PartitionReader(Generic[V]):
         thread may call this."""
         return self._removed.get(offset, offset)
 
+    def start(self, tasks: Tasks) -> "asyncio.Task[None]":
+        """Begin to read. If the task is cancelled or has a bug, the consumer raises an error."""
+        task = tasks.start(self.run(), f"consume-{self.topic}-{self.partition}")
+        task.add_done_callback(self._note_task_end)
+        return task
+
+    def _note_task_end(self, task: "asyncio.Task[None]") -> None:
+        """Not in the task itself, which may be cancelled before it begins."""
+        if task.cancelled():
+            self._fail(Closed("the tasks of this consumer were cancelled: create a new one"))
+        elif (error := task.exception()) is not None:
+            self._fail(unexpected(error, f"the reader of {self.topic}/{self.partition}"))
+        else:
+            return
+        self._on_ready(self)
+
     async def run(self) -> None:
         """Read until the end, a final error or cancellation. With ``follow``, there is no end."""
         if self._metrics is not None:
@@ -305,10 +322,6 @@ class PartitionReader(Generic[V]):
             await self._read_through_outages()
         except QuorumlogError as error:
             self._fail(error)
-        except asyncio.CancelledError:
-            # A program that reads on after it has cancelled all tasks must not wait for ever.
-            self._fail(Closed("the tasks of this consumer were cancelled: create a new one"))
-            raise
         finally:
             if self._metrics is not None and not self.ended:  # otherwise its pages still count
                 self._metrics.reader_ended(self)

@@ -44,9 +44,7 @@ class ReaderSet(Generic[K, V]):
         self.rotation.move_to_end(reader)
 
     def start(self, key: K) -> None:
-        reader = self._readers[key]
-        name = f"consume-{reader.topic}-{reader.partition}"
-        self._reading[key] = self._tasks.start(reader.run(), name)
+        self._reading[key] = self._readers[key].start(self._tasks)
 
     def remove(self, key: K) -> None:
         self._stop(key)

@@ -5,9 +5,9 @@ They know their partitions once they are open, and commit to a checkpoint.
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Coroutine
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.handling import UNFINISHED, Ending, Handling
@@ -17,7 +17,7 @@ from quorumlog.client.consuming.wakeup import Wakeup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError
 from quorumlog.program_warnings import warn_of_loss
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import V
 
 if TYPE_CHECKING:
@@ -130,6 +130,12 @@ class StandaloneSource(RecordSource[V]):
                 if error.topic is None or error.partition is None:
                     raise
                 await self._seek(error.topic, error.partition, "earliest")
+
+    def _start_task(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+        """Start a task without which the consumer would miss records."""
+        task = self._tasks.start(work, name)
+        after_failure(task, self._fail)
+        return task
 
     def _fail(self, error: QuorumlogError) -> None:
         self._error = error

@@ -34,7 +34,7 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -91,7 +91,7 @@ from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
@@ -355,9 +355,9 @@ class Member(Generic[V]):
                         self._ends = await GroupEnds.find(services, self.table, self._layouts)
                     await self._join()
                     if self._ends is not None:
-                        self._tasks.start(self._watch_ends(self._ends), self.group)
+                        self._start_task(self._watch_ends(self._ends))
                     elif self._finder.prefixes:
-                        self._tasks.start(self._finder.watch(self._update, self._fail), self.group)
+                        self._start_task(self._finder.watch(self._update, self._fail))
                     self._is_open = True
                     services.members[self] = None
                     if self._is_closed:  # by another task, while this one was joining
@@ -381,7 +381,7 @@ class Member(Generic[V]):
         self._lease = lease
         self._outputs.skip_all()
         self._announced = layouts
-        self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
+        self._following = self._start_task(self._follow(lease, seat, revision))
         lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
 
     async def _join_again(self) -> None:
@@ -418,7 +418,7 @@ class Member(Generic[V]):
         self._drop(list(self._owned))
         self._offered.clear()
         self._notify()
-        self._tasks.start(self._join_again(), self.group)
+        self._start_task(self._join_again())
 
     def _watch_seat(self, seat: str, revision: int) -> AsyncWatch[bytes]:
         return self.table.watch(f"{keys.SEAT}{seat}/", start_revision=revision)
@@ -523,6 +523,12 @@ class Member(Generic[V]):
         ranges = entries.get(finished_key(source))
         if ranges is not None and ranges.revision == served:
             owned.finished = owned.committed_finished = decode_ranges(ranges.value, position)
+
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Start a task without which the member would miss records."""
+        task = self._tasks.start(work, self.group)
+        after_failure(task, self._fail)
+        return task
 
     def _fail(self, error: QuorumlogError) -> None:
         self._error = error

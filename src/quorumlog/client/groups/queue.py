@@ -54,7 +54,7 @@ from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.pacer import Pacer
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, after_failure
 from quorumlog.types import Start, V
 
 _log = get_logger(__name__)
@@ -210,7 +210,7 @@ class Queue(KeepsFormerNames, Generic[V]):
                 self._services.membership_lost(self.group, reason)
         elif joining.can_join_again(error):
             self._services.membership_lost(self.group, str(error))
-            self._tasks.start(self._join_again(), self.group)
+            after_failure(self._tasks.start(self._join_again(), self.group), self._ended)
         else:
             self._error = error
             self._wake()

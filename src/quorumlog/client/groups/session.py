@@ -34,7 +34,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import gather
+from quorumlog.runtime.tasks import after_failure, gather
 
 _log = get_logger(__name__)
 
@@ -149,6 +149,7 @@ class Session:
         self._wants = asyncio.Event()
         self._has_unsent = asyncio.Event()
         self._receiving = port.start(self._receive())
+        after_failure(self._receiving, self._end)
         self._start_settling()
         lease.on_loss(self._on_lease_lost)
 
