@@ -3,6 +3,8 @@
 Ruff finds the banned imports and functions. It runs with settings of its own, because tests and
 tools may use them, and because no ``noqa`` may excuse one. It does not know the types of objects,
 so this tool finds the banned attributes itself, by their names.
+
+It also checks that all tasks are started through ``runtime/tasks.py``.
 """
 
 import ast
@@ -26,7 +28,7 @@ _SIGNALS: Final = "nothing else tells a signal handler's exception from the libr
 _SNAPSHOTS: Final = "released aggregates rely on a change of their code to invalidate snapshots"
 _RETRIES: Final = "released commands rely on an error if a conflict finds their inputs consumed"
 
-_EAGER: Final = "asyncio's ways to start a task, but those of runtime/tasks.py"
+_EAGER: Final = "asyncio to start a task (see runtime/tasks.py)"
 
 EXCEPTIONS: Final[Exceptions] = {
     "frames": {

@@ -10,7 +10,7 @@ NOT_OURS = {
     "docs/guides/django.md": ["--no-migrations"],  # pytest-django
     "docs/guides/http.md": ["--data-binary"],  # curl
     "docs/guides/processes.md": ["--preload", "--enable-threads", "--lazy-apps"],  # web servers
-    "docs/internals/testing.md": ["--no-skips"],  # pytest
+    "docs/internals/testing.md": ["--no-skips", "--eager-tasks"],  # pytest
     "docs/operations/deployment.md": ["--set", "--user"],  # Helm, Docker
     "deploy/helm/quorumlog/templates/NOTES.txt": ["--reuse-values", "--set"],  # Helm
     "docs/operations/security.md": ["permissions are on"],  # a line of output

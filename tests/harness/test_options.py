@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from support.eager_tasks import needs_eager_tasks
 from support.shares import Share
 
 TESTS = Path(__file__).parents[1]
@@ -149,3 +150,26 @@ def test_an_inner_run_keeps_away_from_the_files_of_earlier_runs(tmp_path):
 def test_the_threads_of_an_abandoned_log_are_stopped_after_its_test(tmp_path):
     assert "1 failed, 1 passed" in run_pytest(tmp_path, ABANDONED).stdout
     assert "2 passed" in run_pytest(tmp_path, ABANDONED, "-p", "support.abandoned_logs").stdout
+
+
+EAGER = """
+import asyncio, pytest, uvloop
+from sim.loop import SimLoop
+
+async def nothing(): ...
+
+async def main():
+    assert asyncio.create_task(nothing()).done()
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop, SimLoop])
+def test_own_loop(new_loop):
+    loop = new_loop()
+    loop.run_until_complete(main())
+    loop.close()
+"""
+
+
+@needs_eager_tasks
+def test_eager_tasks_reach_every_kind_of_event_loop(tmp_path):
+    options = "-p", "support.eager_tasks", "--eager-tasks"
+    assert "3 passed" in run_pytest(tmp_path, EAGER, *options).stdout

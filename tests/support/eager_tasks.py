@@ -1,7 +1,7 @@
 """With ``--eager-tasks``, every event loop of the test process starts its tasks eagerly.
 
 ``.ci/run`` passes this option in its run with a recent Python. Processes that tests start keep
-ordinary tasks. A test that needs eager tasks in every run uses :data:`needs_eager_tasks`.
+ordinary tasks. A test that installs the factory itself has the marker :data:`needs_eager_tasks`.
 """
 
 import asyncio

@@ -20,6 +20,8 @@ from support import changes, risks
 
 IN_EVERY_SHARE: Final = re.compile(r"tests/upgrade/.*0[._]7")
 """Upgrades from the last release do not take turns."""
+_TASK_FACTORIES: Final = re.compile(r"tests/.*/test_task_factories\.py")
+"""Neither do these, because Python 3.11 skips those with eager tasks."""
 
 _WEIGHTS = pytest.StashKey[dict[str, Fraction]]()
 _COMMIT = pytest.StashKey[str]()
@@ -41,7 +43,7 @@ class Share:
         return cls(int(match[1]), int(match[2]))
 
     def includes(self, test_id: str) -> bool:
-        if IN_EVERY_SHARE.match(test_id):
+        if IN_EVERY_SHARE.match(test_id) or _TASK_FACTORIES.match(test_id):
             return True
         digest = hashlib.sha256(test_id.encode()).digest()
         return int.from_bytes(digest) % self.count + 1 == self.number

@@ -47,7 +47,8 @@ def as_future(work: Awaitable[Value]) -> "asyncio.Future[Value]":
     loop = asyncio.get_running_loop()
     if loop.get_task_factory() is None:
         return asyncio.ensure_future(work, loop=loop)
-    return _start_deferred(loop.create_task, work, {})
+    coroutine = work if isinstance(work, Coroutine) else _awaiting(work)
+    return _start_deferred(asyncio.ensure_future, coroutine, {})
 
 
 def _never_eager(function: _Function) -> _Function:
@@ -76,34 +77,51 @@ class TaskGroup(asyncio.TaskGroup):
 
 
 def _start_deferred(
-    create: Callable[..., "asyncio.Task[Value]"], work: Awaitable[Value], options: _Options
+    create: Callable[..., "asyncio.Task[Value]"],
+    work: Coroutine[Any, Any, Value],
+    options: _Options,
 ) -> "asyncio.Task[Value]":
     """Create a task with the program's task factory, which may be eager or may only trace."""
-    is_created = False
-
-    async def deferred() -> Value:
-        if not is_created:
-            # This puts the task where an ordinary one begins in the queue of the event loop.
-            await asyncio.sleep(0)
-        return await work
-
-    def close_work(_: object = None) -> None:
-        # If the task never reaches `work`, Python would warn that it was never awaited.
-        if isinstance(work, Coroutine):
-            work.close()
-
-    coroutine = deferred()
-    # Tracing libraries name their spans after the coroutine.
-    coroutine.__qualname__ = getattr(work, "__qualname__", type(work).__qualname__)  # type: ignore[attr-defined]
-    try:
-        task = create(coroutine, **options)
-    except RuntimeError:  # the task group or the event loop has ended
-        coroutine.close()
-        close_work()
-        raise
-    is_created = True
-    task.add_done_callback(close_work)
+    deferred = _Deferred(work)
+    task = create(deferred, **options)
+    deferred.may_run = True
     return task
+
+
+class _Deferred(Coroutine[Any, Any, Value]):
+    """A coroutine that acts like ``sleep(0)`` until it ``may_run``, and then like ``work``.
+
+    An ``async def`` could not do this. It would not pass on a cancellation before its first step,
+    and could not continue a call that a synchronous client has begun in its own thread.
+    """
+
+    __slots__ = ("_work", "may_run")
+
+    def __init__(self, work: Coroutine[Any, Any, Value]) -> None:
+        self._work = work
+        self.may_run = False
+
+    def send(self, value: Any = None) -> Any:
+        return self._work.send(value) if self.may_run else None
+
+    __next__ = send
+
+    def throw(self, *error: Any) -> Any:
+        return self._work.throw(*error)
+
+    def close(self) -> None:
+        self._work.close()
+
+    def __await__(self) -> Any:
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        """Debuggers and tracing libraries get the name and the stack of ``work``."""
+        return getattr(self._work, name)
+
+
+async def _awaiting(work: Awaitable[Value]) -> Value:
+    return await work
 
 
 class Tasks:
