@@ -8,17 +8,13 @@ import pytest
 import uvloop
 
 from quorumlog.runtime.tasks import TaskGroup, Tasks, as_future, gather, shielded, start_task
-from support.eager_tasks import needs_eager_tasks
+from support.eager_tasks import eager, needs_eager_tasks
 
 VARIABLE = ContextVar("variable", default="unset")
 
 
 def lazy(loop, coroutine, **options):
     return asyncio.Task(coroutine, loop=loop, **options)
-
-
-def eager(loop, coroutine, **options):
-    return asyncio.eager_task_factory(loop, coroutine, **options)
 
 
 def tracing(inner, spans):

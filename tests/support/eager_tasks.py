@@ -18,6 +18,13 @@ needs_eager_tasks: Final = pytest.mark.skipif(
 )
 
 
+def eager(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> "asyncio.Task[Any]":
+    """The eager task factory. uvloop would turn it off by passing ``eager_start=None``."""
+    if options.get("eager_start") is None:
+        options.pop("eager_start", None)
+    return asyncio.eager_task_factory(loop, coroutine, **options)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--eager-tasks", action="store_true", help="Give every event loop the eager task factory."
@@ -40,6 +47,6 @@ def pytest_configure(config: pytest.Config) -> None:
 def _with_eager_tasks(initialize: Any) -> Any:
     def initialize_eager(loop: asyncio.AbstractEventLoop) -> None:
         initialize(loop)
-        loop.set_task_factory(asyncio.eager_task_factory)
+        loop.set_task_factory(eager)
 
     return initialize_eager
