@@ -23,8 +23,10 @@ def copy(consumer: quorumlog.SyncGroupConsumer[Any], database: sqlite3.Connectio
         try:
             with database:
                 database.executemany("INSERT OR REPLACE INTO orders VALUES (?, ?)", rows)
-        except sqlite3.OperationalError as error:
-            # A full disk or a locked file must not turn good orders into dead letters.
+        except (sqlite3.IntegrityError, sqlite3.DataError, sqlite3.ProgrammingError):
+            raise  # a value is missing, too large, or of a type that SQLite lacks
+        except sqlite3.DatabaseError as error:
+            # A full disk, or a locked or corrupt file, must not turn good orders into dead letters.
             raise quorumlog.RetryLater(f"cannot write to the database: {error}") from error
 
     database.execute("CREATE TABLE IF NOT EXISTS orders (id TEXT NOT NULL PRIMARY KEY, cents INT)")

@@ -44,7 +44,9 @@ def rows_of(records):
         rows.append((int(record.key), scan["number"], scan["weight"]))
     try:
         yield rows
-    except psycopg.OperationalError as error:
+    except (psycopg.DataError, psycopg.IntegrityError):
+        raise
+    except psycopg.Error as error:
         report(postponed=rows)
         raise quorumlog.RetryLater("the database is down") from error
     report(finished=rows)
