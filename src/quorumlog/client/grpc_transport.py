@@ -260,8 +260,6 @@ class GrpcConnection:
         channel, self._channel = self._channel, None
         if self._unary_calls:
             self._cancellations.note()
-        for call in list(self._stream_calls):
-            call.cancel()  # gRPC before 1.83 leaves a call open if no task waits for it
         if channel is not None:
             await channel.close()
         for messages in list(self._duplex):
