@@ -231,12 +231,14 @@ groups:
           description: "Synchronize the clocks of all nodes."
 
       - alert: QuorumlogLowMemory
-        expr: process_resident_memory_bytes / quorumlog_memory_limit_bytes > 0.85
+        expr: >-
+          process_resident_memory_bytes / quorumlog_memory_limit_bytes > 0.85
+          or (quorumlog_memory_total_bytes > 268435456) / quorumlog_memory_limit_bytes > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has nearly reached its limit of memory."
-          description: "Give its container or machine more memory, raise memory_bytes if it is set, and restart the node."
+          summary: "{{ $labels.instance }} has nearly reached its limit of memory, or plans with more."
+          description: "Give its container or machine more memory, and restart the node. If memory_bytes is set, match it to that memory."
 
       - alert: QuorumlogOpenFiles
         expr: process_open_fds / process_max_fds > 0.9 and on (job, instance) quorumlog_node_info

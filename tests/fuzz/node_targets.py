@@ -29,7 +29,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
 from quorumlog.node.joining.claims import CLAIM_NAME, Claim, check_not_claimed, save_claim
-from quorumlog.node.memory_total import cgroup_directories
+from quorumlog.node.memory_total import control_groups
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import NodeId, RecordData
 from sim.disk import SimDisk
@@ -197,7 +197,7 @@ def _check_last_run(data: bytes) -> None:
 
 def _check_cgroups(data: bytes) -> None:
     groups, _, mounts = data.decode(errors="surrogateescape").partition("\n\n")
-    for directory in cgroup_directories(groups, mounts):
+    for directory, _ in control_groups(groups, mounts):
         expect(".." not in directory.parts or ".." in mounts or "\\" in mounts, "below its mount")
 
 

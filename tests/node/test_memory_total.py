@@ -12,6 +12,7 @@ from quorumlog import AsyncClient, ConfigError, NodeConfig
 from quorumlog.node.core import core_config
 from quorumlog.node.memory_total import find_budgets
 from quorumlog.runtime.budgets import Budgets
+from support.events import logged
 from support.waiting import until
 
 MIB = 1 << 20
@@ -29,27 +30,65 @@ def machine(root, groups, mounts, files):
     return str(root)
 
 
+def meminfo(total_bytes):
+    return f"MemTotal:       {total_bytes // 1024} kB\nMemFree:           1024 kB"
+
+
+def inherited(limit_bytes):
+    return f"rss 5\nhierarchical_memory_limit {limit_bytes}\nhierarchical_memsw_limit 7"
+
+
 LIMITED = {
     "container": ("0::/", V2, {"cg/memory.max": LIMIT, "cg/memory.stat": "anon 5"}),
     "unit": ("0::/s/q.service", V2, {"cg/s/q.service/memory.max": LIMIT}),
-    "slice": ("0::/s/q", V2, {"cg/s/q/memory.max": "max", "cg/s/memory.max": LIMIT}),
     "MemoryHigh": ("0::/", V2, {"cg/memory.max": 2 * LIMIT, "cg/memory.high": LIMIT}),
     "space": ("0::/", V2.replace("/cg", r"/c\040g"), {"c g/memory.max": LIMIT}),
     "version 1": ("4:memory:/d/a\n0::/", V1.format("/d/a"), {"cg/memory.limit_in_bytes": LIMIT}),
-    "hidden ancestor": (
-        "4:memory:/d/a",
-        V1.format("/d/a"),
-        {
-            "cg/memory.limit_in_bytes": NO_LIMIT,
-            "cg/memory.stat": f"rss 5\nhierarchical_memory_limit {LIMIT}",
-        },
+    "unit in a larger slice": (
+        "0::/s/q",
+        V2,
+        {"cg/s/q/memory.max": LIMIT, "cg/s/memory.max": LIMIT + MIB},
     ),
+    "container that fills its pod": (
+        "0::/pod/c",
+        V2,
+        {"cg/pod/c/memory.max": LIMIT, "cg/pod/memory.max": LIMIT},
+    ),
+    "Docker with lxcfs": ("0::/", V2, {"cg/memory.max": LIMIT, "proc/meminfo": meminfo(LIMIT)}),
+    "unit in LXC": ("0::/q", V2, {"cg/q/memory.max": LIMIT, "proc/meminfo": meminfo(2 * LIMIT)}),
+    "namespace of version 1": (
+        "4:memory:/\n1:name=systemd:/\n0::/../runtime",
+        V1.format("/"),
+        {"cg/memory.limit_in_bytes": LIMIT, "cg/memory.stat": inherited(LIMIT)},
+    ),
+}
+SHARED = {
+    "slice": ("0::/s/q", V2, {"cg/s/q/memory.max": "max", "cg/s/memory.max": LIMIT}),
+    "smaller slice": ("0::/s/q", V2, {"cg/s/q/memory.max": 2 * LIMIT, "cg/s/memory.high": LIMIT}),
+    "unit without accounting": (
+        "4:memory:/s\n1:name=systemd:/s/q",
+        V1.format("/"),
+        {"cg/s/memory.limit_in_bytes": LIMIT},
+    ),
+    "pod without a limit": (
+        "4:memory:/kubepods/pod/c",
+        V1.format("/kubepods/pod/c"),
+        {"cg/memory.limit_in_bytes": NO_LIMIT, "cg/memory.stat": inherited(LIMIT)},
+    ),
+    "LXC": ("0::/s/q", V2, {"cg/memory.max": LIMIT, "proc/meminfo": meminfo(LIMIT)}),
+    "LXC with a hidden limit": (
+        "0::/s/q",
+        V2,
+        {"cg/memory.max": "max", "proc/meminfo": meminfo(LIMIT)},
+    ),
+    "LXC without groups": ("", "", {"proc/meminfo": meminfo(LIMIT)}),
 }
 UNLIMITED = {
     "no groups": ("", "", {}),
     "version 2": ("0::/", V2, {"cg/memory.max": "max"}),
     "version 1": ("4:memory:/", V1.format("/"), {"cg/memory.limit_in_bytes": NO_LIMIT}),
     "another's mount": ("4:memory:/a", V1.format("/b"), {"cg/memory.limit_in_bytes": LIMIT}),
+    "empty meminfo": ("", "", {"proc/meminfo": meminfo(0)}),
     "outside its namespace": ("0::/../a", V2, {"cg/memory.max": LIMIT}),
 }
 
@@ -58,6 +97,32 @@ UNLIMITED = {
 def test_the_total_is_the_lowest_limit_of_the_control_groups(tmp_path, case):
     root = machine(tmp_path, *LIMITED[case])
     assert find_budgets(None, has_own_process=True, root=root) == Budgets(LIMIT, LIMIT)
+
+
+@pytest.mark.parametrize("case", SHARED)
+def test_a_node_leaves_half_of_a_shared_limit_to_others(tmp_path, case):
+    root = machine(tmp_path, *SHARED[case])
+    assert find_budgets(None, has_own_process=True, root=root) == Budgets(LIMIT // 2, LIMIT)
+
+
+@pytest.mark.parametrize(
+    ("files", "source"),
+    [
+        (LIMITED["unit"], "/cg/s/q.service/memory.max"),
+        (SHARED["slice"], "/cg/s/memory.max"),
+        (SHARED["LXC with a hidden limit"], "/proc/meminfo"),
+    ],
+)
+@pytest.mark.parametrize("has_own_process", [True, False])
+def test_a_setting_above_the_limit_is_used_with_a_warning(tmp_path, files, source, has_own_process):
+    root = machine(tmp_path, *files)
+    with logged("memory_bytes_above_limit") as warnings:
+        for setting in (LIMIT, LIMIT + 1):
+            found = find_budgets(setting, has_own_process=has_own_process, root=root)
+            assert found.total_bytes == setting
+    warning = warnings.get_nowait()
+    assert (warning["memory_bytes"], warning["limit_bytes"]) == (LIMIT + 1, LIMIT)
+    assert (warning["source"], warnings.empty()) == (source, True)
 
 
 @pytest.mark.parametrize("case", UNLIMITED)
@@ -129,4 +194,22 @@ async def test_a_table_that_outgrows_the_memory_is_reported_and_the_remedy_works
             node.start({"QUORUMLOG_MEMORY_BYTES": str(1024 * MIB)})
             node.wait_serving()
             await client.table("large").get("0")
+            assert not await reported()
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_a_setting_above_the_machine_is_reported_and_the_remedy_works(tmp_path):
+    async def reported():
+        problems = (await client.cluster_status()).problems
+        return [each.message for each in problems if each.name == "LowMemory"]
+
+    with LocalCluster(tmp_path, 1, {"QUORUMLOG_MEMORY_BYTES": str(2 * MACHINE_BYTES)}) as cluster:
+        (node,) = cluster.nodes
+        async with AsyncClient(node.listen) as client:
+            await until(reported)
+            assert "sizes its buffers for" in (await reported())[0]
+            node.kill()
+            node.start({"QUORUMLOG_MEMORY_BYTES": str(LIMIT)})
+            node.wait_serving()
             assert not await reported()

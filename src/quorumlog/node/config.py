@@ -204,9 +204,9 @@ class NodeConfig:
     ``data_dir`` has, and 1 for a new one."""
     memory_bytes: int | None = field(default=None, kw_only=True)
     """Memory of the node, which its workers share equally: see docs/operations/capacity.md. All
-    buffers and caches are sized by it. At least 256 MiB. Not set: the limit of its container or
-    systemd unit, and half of that in another program. Without a limit, 2 GiB for each worker, and
-    at most half of the machine."""
+    buffers and caches are sized by it. At least 256 MiB. Not set: the limit of its own container or
+    systemd unit, and half of that in another program. Otherwise 2 GiB for each worker, and at most
+    half of the machine, LXC container or slice. A value above the limit causes a warning."""
 
     def __post_init__(self) -> None:
         convert_fields(self)

@@ -612,12 +612,40 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, instance: a, severity: warning}
             exp_annotations:
-              summary: "a has nearly reached its limit of memory."
-              description: "Give its container or machine more memory, raise memory_bytes if it is set, and restart the node."
+              summary: "a has nearly reached its limit of memory, or plans with more."
+              description: "Give its container or machine more memory, and restart the node. If memory_bytes is set, match it to that memory."
   - interval: 1m
     input_series:
       - {series: 'process_resident_memory_bytes{job="quorumlog",instance="a"}', values: 84x60}
       - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 100x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLowMemory
+        exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_memory_total_bytes{job="quorumlog",instance="a"}', values: 1073741824x60}
+      - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 536870912x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLowMemory
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a has nearly reached its limit of memory, or plans with more."
+              description: "Give its container or machine more memory, and restart the node. If memory_bytes is set, match it to that memory."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_memory_total_bytes{job="quorumlog",instance="a"}', values: 536870912x60}
+      - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 536870912x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogLowMemory
+        exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_memory_total_bytes{job="quorumlog",instance="a"}', values: 268435456x60}
+      - {series: 'quorumlog_memory_limit_bytes{job="quorumlog",instance="a"}', values: 209715200x60}
     alert_rule_test:
       - eval_time: 30m
         alertname: QuorumlogLowMemory

@@ -31,6 +31,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import MAX_GROUP_CHARACTERS
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.quoting import command_line, escaped
+from quorumlog.runtime.budgets import MIN_TOTAL_BYTES
 from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.runtime.metrics import OTHER, Family, Labels
 from quorumlog.status.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
@@ -253,6 +254,15 @@ def _open_files(node: NodeFacts) -> Iterator[Finding]:
 
 def _low_memory(node: NodeFacts) -> Iterator[Finding]:
     used, limit = node.metrics.value(f.MEMORY), node.metrics.value(f.MEMORY_LIMIT)
+    total = node.metrics.value(f.MEMORY_TOTAL)
+    # The smallest total is not the operator's choice, and a calm node needs much less.
+    if limit and total > max(limit, MIN_TOTAL_BYTES):
+        yield Finding(
+            f"{node.name} sizes its buffers for {total / 2**20:,.0f} MiB of memory, but has only "
+            f"{limit / 2**20:,.0f} MiB",
+            "Lower memory_bytes, or give its container or machine more memory, and restart the "
+            "node. It may be killed under load.",
+        )
     if not (limit and used > _MAX_SHARE_OF_MEMORY * limit):
         return
     message = (
