@@ -4,8 +4,10 @@ Unlike those of ``test_proxies.py``, these tests are quick, and the proxy has a 
 certificates of the nodes lack.
 """
 
+import asyncio
 import re
 import subprocess
+from contextlib import AsyncExitStack, closing
 
 import grpc
 import pytest
@@ -16,6 +18,7 @@ from quorumlog.net.grpc_stubs import stubs_of
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.testing import Cluster
+from quorumlog.testing.ports import text_of
 from support.certificates import Issuer, settings_of
 from support.permissions import token_settings
 from support.proxies import NEWEST_PROXIES, PROXIES, program_of, running_proxy
@@ -79,3 +82,31 @@ async def test_the_proxy_verifies_the_name_in_the_certificate_of_a_node(site, ki
 
     with pytest.raises(grpc.aio.AioRpcError, match=r"status: 50[23]"):
         await call_by_name(site, kind, with_another_name)
+
+
+@pytest.mark.parametrize("kind", ["HAProxy, TCP", "HAProxy, TCP (newest)"])
+async def test_haproxy_gives_each_new_connection_to_the_next_node(kind):
+    def with_one_thread(text):
+        """Several threads could handle the connections out of order."""
+        return "global\n    nbthread 1\n" + text
+
+    def tell_address(reader, writer):
+        with closing(writer):
+            writer.write(text_of(writer.get_extra_info("sockname")).encode())
+
+    async def chosen_by(proxy):
+        reader, writer = await asyncio.open_connection(*proxy.split(":"))
+        with closing(writer):
+            return (await reader.read()).decode()
+
+    async with AsyncExitStack() as stack:
+        servers = []
+        for _ in range(3):
+            server = await asyncio.start_server(tell_address, "127.0.0.1")
+            await stack.enter_async_context(server)
+            servers.append(text_of(server.sockets[0].getsockname()))
+        proxy = stack.enter_context(running_proxy(kind, servers, edit=with_one_thread))
+        chosen = [await chosen_by(proxy) for _ in range(13)]
+    # The first one can overtake the connection with which `running_proxy` has tried the port.
+    assert sorted(chosen[1:4]) == sorted(servers)
+    assert chosen[1:] == chosen[1:4] * 4
