@@ -27,6 +27,7 @@ def test_waiting_fetches_share_one_read_and_others_get_their_own() -> None:
 
         whole, small, later = await asyncio.gather(fetch(0), fetch(0, 1), fetch(5, 1))
         assert (whole.next_offset, small.next_offset, later.next_offset) == (RECORDS + 1, 1, 6)
+        await asyncio.sleep(0.1)  # eager tasks have done all this in one loop iteration
         assert await fetch(RECORDS) is not first
 
     MovingCluster(3).run(scenario)
