@@ -131,6 +131,16 @@ async def test_a_member_ends_with_its_topic(client, topic, calls, queue):
     assert await reason_of(member.end()) == "UNKNOWN_TOPIC"
 
 
+async def test_a_member_without_partitions_ends_with_its_topic(client, calls):
+    topic = (await client.create_topic(uuid4().hex, partitions=1)).name
+    await send(client, topic, [b"v"])
+    async with client.group_consumer(topic, topic, auto_commit_s=None) as owner:
+        await anext(owner)
+        spare = await calls.join(topic, topic)
+        await client.delete_topic(topic, force=True)
+        assert await reason_of(spare.end()) == "UNKNOWN_TOPIC"
+
+
 async def test_the_jobs_that_a_node_reads_ahead_are_counted_and_limited(
     client, topic, node, calls, monkeypatch
 ):

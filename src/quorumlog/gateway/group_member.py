@@ -16,6 +16,7 @@ from quorumlog.gateway.partition_feed import Partition, PartitionFeed, Receipt
 from quorumlog.handlers.defaults import DEFAULT_RECORD_GRACE_S
 from quorumlog.metadata.proposer import wait_for_metadata
 from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol.topic_id import first_group_of
 
 _COMMIT_S: Final = 1.0
 
@@ -45,6 +46,7 @@ class GroupMember:
         self._has_joined = True
         self._stream.begin(self._feed.run())
         self._stream.start(self._commit_progress())
+        self._stream.start(self._watch_topic())
         while True:
             rebalance = await self._member.next_rebalance()
             numbers = {place.partition for place in rebalance.partitions}
@@ -74,6 +76,18 @@ class GroupMember:
                     await self._commit()
         finally:
             await self._member.close()
+
+    async def _watch_topic(self) -> None:
+        """Raise when the topic is deleted. A member without partitions reads nothing that fails."""
+        metadata, topic_id = self._services.partitions.metadata, self._member.topic_id
+
+        def is_deleted() -> bool:
+            if first_group_of(topic_id) >= metadata.next_group:
+                return False  # this node has not applied its creation yet
+            return not metadata.has_topic(self._topic) or metadata.topic_id(self._topic) != topic_id
+
+        await wait_for_metadata(metadata, is_deleted, None)
+        metadata.partition(self._topic, 0, topic_id)
 
     async def _take_over(self, numbers: set[int]) -> None:
         topic, metadata = self._topic, self._services.partitions.metadata

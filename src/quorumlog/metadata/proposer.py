@@ -190,7 +190,7 @@ async def _while_led_by(leader: NodeId, replica: Replica, call: Awaitable[bytes]
 
 
 async def wait_for_metadata(
-    metadata: MetadataState, condition: Callable[[], bool], timeout_s: float
+    metadata: MetadataState, condition: Callable[[], bool], timeout_s: float | None
 ) -> bool:
     """Wait until ``condition`` holds; return whether it does. It is checked after each change."""
     if condition():
