@@ -40,13 +40,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
     patches = pytest.MonkeyPatch()
     config.add_cleanup(patches.undo)
-    for kind in (asyncio.BaseEventLoop, uvloop.Loop):
-        patches.setattr(kind, "__init__", _with_eager_tasks(kind.__init__))
+    # anyio works with eager tasks only if it recognizes asyncio's own factory.
+    for kind, factory in (asyncio.BaseEventLoop, asyncio.eager_task_factory), (uvloop.Loop, eager):
+        patches.setattr(kind, "__init__", _with_factory(kind.__init__, factory))
 
 
-def _with_eager_tasks(initialize: Any) -> Any:
+def _with_factory(initialize: Any, factory: Any) -> Any:
     def initialize_eager(loop: asyncio.AbstractEventLoop) -> None:
         initialize(loop)
-        loop.set_task_factory(eager)
+        loop.set_task_factory(factory)
 
     return initialize_eager
