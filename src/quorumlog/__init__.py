@@ -167,6 +167,7 @@ if TYPE_CHECKING:
         GroupMember,
         GroupPartition,
         Reset,
+        StuckRecord,
         TopicPartition,
     )
     from quorumlog.client.groups.queue import Queue
@@ -407,6 +408,7 @@ __all__ = [
     "StaleFencingToken",
     "StopInfo",
     "StorageError",
+    "StuckRecord",
     "SubjectRule",
     "SubmittedRun",
     "SyncConsumer",
@@ -555,6 +557,7 @@ _LAZY = {
     "Severity": "quorumlog.log.inspection.damage",
     "Span": "quorumlog.log.inspection.damage",
     "StopInfo": "quorumlog.client.admin.models",
+    "StuckRecord": "quorumlog.client.groups.models",
     "SubjectRule": "quorumlog.permissions.subjects",
     "SubmittedRun": "quorumlog.client.producing.producer",
     "SyncConsumer": "quorumlog.client.blocking.consumer",

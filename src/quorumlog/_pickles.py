@@ -19,7 +19,7 @@ ADDED_FIELDS: Final = {
     "ConsumedBatch": ["end codec"],
     "CopiedLog": ["left_out", "committed_offset"],
     "Finding": ["advice"],
-    "GroupPartition": ["is_blocked", "deleted"],
+    "GroupPartition": ["is_blocked", "deleted", "stuck"],
     "ImportedLogs": ["tables", "left_out"],
     "LoadedStream": ["_newest"],
     "LogConfig": ["is_segment_full"],

@@ -51,6 +51,8 @@ async def in_process(cluster: MovingCluster, main: Any, name: str = "p") -> Asyn
     A killed process cannot close anything, so ``main`` must not use ``async with``.
     """
     process = Process(name)
+    # Otherwise the garbage collector would run the `finally` blocks of the killed tasks.
+    vars(cluster).setdefault("client_processes", []).append(process)
 
     async def run() -> None:
         client = quorumlog.AsyncClient(

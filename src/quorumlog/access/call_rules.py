@@ -43,7 +43,12 @@ from quorumlog.permissions.rules import (
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol._pb.quorumlog_pb2 import CreateTopicRequest
 from quorumlog.protocol.group_keys import DEAD
-from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
+from quorumlog.protocol.names import (
+    QUEUE_TABLE,
+    dead_letter_topic,
+    group_of_checkpoint,
+    is_internal_table,
+)
 from quorumlog.types import DEFAULT_TOPIC, MAX_PACKED_REQUESTS
 
 STORED: Final = "stored"
@@ -221,7 +226,8 @@ def _subscription(request: Any) -> Sequence[Need]:
 
 
 def _checkpoint(request: Any) -> Sequence[Need]:
-    needs = [(READ, STORED, request.topic), (WRITE, GROUP, request.name)]
+    group = group_of_checkpoint(request.name) or request.name
+    needs = [(READ, STORED, request.topic), (WRITE, GROUP, group)]
     # Only some of the requests with this rule have the field.
     if getattr(request, "fencing_token", 0):
         # The token raises the fence of the partition, which stops its producers.

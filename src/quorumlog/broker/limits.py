@@ -5,6 +5,7 @@ Clients learn that setting with the metadata, and check the sizes of records bef
 """
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -17,7 +18,10 @@ from quorumlog.errors import (
     RecordTooLarge,
 )
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.format.records import check_records
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.records import check_records, parse_body
+from quorumlog.protocol.job_headers import ORIGIN_TOPIC
+from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_RECORD_BYTES
 
 MAX_POSITIONS: Final = 5000
@@ -30,7 +34,8 @@ _MAX_UINT64 = (1 << 64) - 1
 class Limits:
     """The limits of requests and responses.
 
-    - ``max_record_bytes``, ``max_batch_bytes``: a batch that exceeds them is refused.
+    - ``max_record_bytes``, ``max_batch_bytes``: a batch that exceeds them is refused. Dead letters
+      can be larger than ``max_record_bytes``.
     - ``max_unanswered_requests``, ``max_unanswered_bytes``: for each ProduceStream. At either, the
       server stops reading until it has sent responses. Higher values allow more requests in flight
       and use more memory.
@@ -100,16 +105,22 @@ class Limits:
                 "not use CRC-32C"
             )
         try:
-            check_records(
-                batch.body,
-                batch.record_count,
-                self.max_record_bytes,
-                batch.codec,
-                self.max_batch_bytes,
-            )
+            self._check_records(batch)
         except CodecUnavailable as error:
             raise CodecUnavailable(f"the server cannot check this batch: {error}") from error
         return batch
+
+    def _check_records(self, batch: Draft) -> None:
+        check = partial(check_records, batch.body, batch.record_count, codec=batch.codec)
+        try:
+            check(self.max_record_bytes, body_limit_bytes=self.max_batch_bytes)
+        except RecordTooLarge:
+            # Any record that a topic has accepted must fit, with the headers of a dead letter.
+            body = decompress(batch.body, batch.codec, self.max_batch_bytes)
+            for record in parse_body(body).records:
+                if all(each.key != ORIGIN_TOPIC for each in record.headers):
+                    raise
+            check(MAX_DELIVERY_BYTES, body_limit_bytes=self.max_batch_bytes)
 
     def response_bytes(self, requested: int) -> int:
         """The size of a response to a reader that has asked for ``requested``. 0: the default."""

@@ -6,6 +6,7 @@ group has given up after its last attempt. To *redrive* one is to deliver it aga
 
 import sys
 from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -34,10 +35,13 @@ _topic_option = click.option(
     "--topic", required=True, metavar="TOPIC", help="One of the group's topics."
 )
 
+_partition_option = partial(click.option, "--partition", type=click.IntRange(0), metavar="N")
+_offset_option = partial(click.option, "--offset", type=click.IntRange(0), metavar="OFFSET")
+
 
 @click.group()
 def group() -> None:
-    """Show, reset and delete consumer groups and queues."""
+    """Show, reset and delete consumer groups and queues, and skip their records."""
 
 
 @group.command("list")
@@ -95,6 +99,7 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
                 f"{partition.position} on have to wait"
             )
     _print_out_of_range(info)
+    _print_stuck(info)
     for topic, count in info.dead_letters.items():
         line = f"topic {escaped(topic)}: {plural(count, 'dead letter')}"
         redriven = sum(each.waiting for each in info.partitions if each.topic == topic)
@@ -111,6 +116,24 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
                 for joined in info.members
             ],
         )
+
+
+def _print_stuck(info: "GroupInfo") -> None:
+    stuck = [(each, record) for each in info.partitions for record in each.stuck]
+    for partition, record in stuck:
+        name = f"{escaped(partition.topic)}/{partition.partition}@{record.offset}"
+        redriven = " (redriven)" if record.is_redriven else ""
+        attempts = f" and {plural(record.attempts, 'attempt')}" if record.attempts else ""
+        print(
+            f"{name}{redriven} is unfinished after {record.waited_s:.0f} s{attempts}: "
+            f"{escaped(record.reason)}"
+        )
+    for partition, record in stuck[:1]:
+        place = ["--partition", str(partition.partition), "--offset", str(record.offset)]
+        command = command_line(
+            "quorumlog group skip {} --topic {}", info.name, partition.topic, options=place
+        )
+        print(f"to give up a record that can never succeed, run `{command}`")
 
 
 def _print_out_of_range(info: "GroupInfo") -> None:
@@ -176,6 +199,33 @@ def reset(
         return
     print_table(["PARTITION", "BEFORE", "AFTER"], resets)
     print("nothing was changed" if dry_run else f"group {escaped(name)} is reset in topic {topic}")
+
+
+@group.command()
+@_group_argument
+@_topic_option
+@_partition_option(required=True, help="The partition of the record.")
+@_offset_option(required=True, help="The offset of the record.")
+@client_options
+@pass_context
+def skip(context: CliContext, name: str, topic: str, partition: int, offset: int) -> None:
+    """Give up one unfinished record of a group or queue.
+
+    Its members can run. The record becomes a dead letter. In a consumer group without a dead-letter
+    topic, it only counts as finished.
+    """
+    is_done = with_client(context, lambda client: client.group(name).skip(topic, partition, offset))
+    record = f"record {topic}/{partition}@{offset}"
+    if context.json:
+        place = {"topic": topic, "partition": partition, "offset": offset}
+        print_json({"group": name, **place, "is_skipped": is_done})
+    elif is_done:
+        print(f"{record} is skipped")
+    else:
+        print(
+            f"{record} is not skipped yet: it will be when its running handler has failed, or "
+            "when a member of release 0.8 or later runs `work`"
+        )
 
 
 @group.command("drop-topic")
@@ -248,7 +298,7 @@ def describe_queue(context: CliContext, name: str) -> None:
 
 @click.group("dead-letters")
 def dead_letters() -> None:
-    """List and redrive the records in a dead-letter queue."""
+    """List, redrive and discard the dead letters of a group or queue."""
 
 
 @dead_letters.command("list")
@@ -260,8 +310,8 @@ def dead_letters() -> None:
 def list_dead_letters(context: CliContext, name: str, topic: str, count: int | None) -> None:
     """Print the dead letters of a group or queue, oldest first.
 
-    Redriven records are skipped. Each line has the partition, offset, attempts, reason and the
-    first 100 bytes of the value. With --json, each line has the whole record.
+    Redriven and discarded ones are omitted. Each line has the partition, offset, attempts, reason
+    and the first 100 bytes of the value. With --json, each line has the whole record.
     """
 
     async def work(client: "AsyncClient") -> None:
@@ -295,16 +345,66 @@ def _print_letter(context: CliContext, letter: "DeadLetter") -> None:
 @_group_argument
 @_topic_option
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Redrive only the oldest N.")
+@_partition_option(help="With --offset: the partition of one record.")
+@_offset_option(help="Redrive only the record at this offset of the topic.")
 @client_options
 @pass_context
-def redrive(context: CliContext, name: str, topic: str, count: int | None) -> None:
+def redrive(
+    context: CliContext,
+    name: str,
+    topic: str,
+    count: int | None,
+    partition: int | None,
+    offset: int | None,
+) -> None:
     """Redeliver dead letters, with fresh attempts.
 
     Other groups do not receive them, and deleted events are skipped. In a consumer group, they wait
     for a member that runs `work`.
     """
-    redriven = with_client(context, lambda client: client.group(name).redrive(topic, count))
+    redriven = with_client(
+        context,
+        lambda client: client.group(name).redrive(topic, count, partition=partition, offset=offset),
+    )
     if context.json:
         print_json({"group": name, "topic": topic, "redriven": redriven})
     else:
         print(f"redrove {plural(redriven, 'dead letter')}")
+
+
+@dead_letters.command()
+@_group_argument
+@_topic_option
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Discard only the oldest N.")
+@_partition_option(help="With --offset: the partition of one record.")
+@_offset_option(help="Discard only the record at this offset of the topic.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@client_options
+@pass_context
+def discard(
+    context: CliContext,
+    name: str,
+    topic: str,
+    count: int | None,
+    partition: int | None,
+    offset: int | None,
+    yes: bool,
+) -> None:
+    """Give up dead letters, so that no redrive delivers them.
+
+    They no longer count, but stay in their dead-letter topic until that is trimmed.
+    """
+    if not yes and offset is None and partition is None and sys.stdin.isatty():
+        which = "all" if count is None else f"the oldest {count}"
+        question = f"Discard {which} dead letters of group {escaped(name)} from {escaped(topic)}?"
+        click.confirm(question, abort=True, err=True)
+    discarded = with_client(
+        context,
+        lambda client: client.group(name).discard_dead_letters(
+            topic, count, partition=partition, offset=offset
+        ),
+    )
+    if context.json:
+        print_json({"group": name, "topic": topic, "discarded": discarded})
+    else:
+        print(f"discarded {plural(discarded, 'dead letter')}")

@@ -940,6 +940,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
     async def _dead_letter_producer(self, topic: str) -> "lazy.Producer[bytes]":
         from quorumlog.program_warnings import warn_of_loss
+        from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 
         try:  # first, because the caller may lack the permission to create topics
             await self._leader_calls.identify(topic, self._request_timeout_s)
@@ -953,7 +954,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                         "each key: choose another `dead_letter_topic`",
                         may_raise=False,
                     )
-        return self.producer(topic)
+        producer: lazy.Producer[bytes] = self.producer(topic)
+        producer._limit_bytes = MAX_DELIVERY_BYTES
+        return producer
 
     def _consume(
         self,

@@ -110,8 +110,31 @@ class ConsumedRecord(NamedTuple, Generic[V]):
         """``event_time_ms`` as a datetime in UTC."""
         return datetime_of(self.event_time_ms)
 
+    @property
+    def is_redriven(self) -> bool:
+        """Whether it was a dead letter. It then has its first offset, which is lower than those of
+        records that the handler has already got."""
+        return False
+
     def __reduce__(self) -> tuple[Any, ...]:
         return reduced_record(self, self.headers)
+
+
+class _RedrivenRecord(ConsumedRecord[V]):
+    """The mark is a class and not an item, because programs unpack records."""
+
+    __slots__ = ()
+
+    @property
+    def is_redriven(self) -> bool:
+        return True
+
+
+_RedrivenRecord.__name__ = ConsumedRecord.__name__  # for `repr`
+
+
+def as_redriven(record: ConsumedRecord[V]) -> ConsumedRecord[V]:
+    return with_event_time(tuple.__new__(_RedrivenRecord, record), given_time_ms(record))
 
 
 def in_partition(record: Record | VersionedRecord, topic: str, partition: int) -> ConsumedRecord:

@@ -213,6 +213,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             {},
             self._topic_config,
             lambda: self._keyed_calls,
+            lambda: self._client_state,
         )
 
     async def _topic_config(self, topic: str) -> TopicConfig:

@@ -120,8 +120,12 @@ class EventSource(Source):
             yield _PARTITION, _Events(offsets, size_bytes, events), events
 
     async def dead_letter(
-        self, chunk: Chunk, offset: int, error: BaseException, attempts: int
-    ) -> None:
+        self, partition: Hashable, offset: int, error: BaseException, attempts: int
+    ) -> bool:
+        await self._hand_over(self.window.partitions[partition].chunk_of(offset), offset, error)
+        return True
+
+    async def _hand_over(self, chunk: Chunk, offset: int, error: BaseException) -> None:
         while (callback := self._options.on_dead_letter) is not None:
             try:
                 return await self._call_back(partial(callback, chunk.decode(offset), error))

@@ -97,7 +97,10 @@ class GroupMember:
             return metadata.has_topic(topic) and metadata.partition_count(topic) > max(numbers)
 
         await wait_for_metadata(metadata, knows_partitions, RETRY_BUDGET_S)
-        self._feed.add({number: committed[number] for number in sorted(numbers)})
+        inherited = self._feed.within_limit({each: committed[each] for each in sorted(numbers)})
+        # Ranges that this member will not skip have to end before it sends their records.
+        await self._member.store({at: it for at, it in inherited.items() if it != committed[at]})
+        self._feed.add(inherited)
         self._stream.send(assignment={"partitions": sorted(self._feed.partitions)})
 
     async def _hand_over(self, numbers: set[int]) -> None:

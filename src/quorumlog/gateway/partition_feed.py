@@ -33,6 +33,7 @@ from quorumlog.protocol.finished_ranges import NO_RANGES, FinishedRanges
 MAX_GAPS: Final = 100_000
 """Separate ranges of postponed records. Each partition of a member has an equal share."""
 
+_Progress = tuple[int, FinishedRanges]
 _State = Literal["open", "full", "paused", "revoked"]
 
 
@@ -124,11 +125,16 @@ class PartitionFeed:
         finally:
             reader.drop()
 
-    def add(self, committed: Mapping[int, tuple[int, FinishedRanges]]) -> None:
-        """Begin these partitions. Half of their gaps stay free for postponed records."""
+    def within_limit(self, committed: Mapping[int, _Progress]) -> dict[int, _Progress]:
+        """Drop ranges of new partitions, so that half of their gaps stay for postponed records."""
         max_ranges = MAX_GAPS // 2 // (len(self.partitions) + len(committed))
-        for number, (offset, finished) in committed.items():
-            inherited = finished.above(offset, max_ranges)
+        return {
+            number: (offset, finished.above(offset, max_ranges))
+            for number, (offset, finished) in committed.items()
+        }
+
+    def add(self, committed: Mapping[int, _Progress]) -> None:
+        for number, (offset, inherited) in committed.items():
             self.partitions[number] = Partition(number, UnsentOffsets(offset), inherited)
             self._open(self.partitions[number])
 

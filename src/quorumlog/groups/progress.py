@@ -21,7 +21,7 @@ from quorumlog.protocol.group_letters import (
     Tally,
     origin_in,
     parse_tally_key,
-    redriven_count,
+    redrive_in,
     tally_in,
 )
 from quorumlog.protocol.group_progress import PartitionProgress
@@ -108,7 +108,7 @@ async def _read_letters(state: TableState, group: GroupProgress) -> None:
         group.other_keys += 1
         origin = origin_in(keys.REDRIVEN + rest)
         if origin in group.partitions:
-            group.partitions[origin].pending += redriven_count(value)
+            group.partitions[origin].add_redrive(redrive_in(value))
 
 
 async def _values(state: TableState, prefix: str) -> AsyncIterator[tuple[str, bytes]]:

@@ -257,6 +257,16 @@ class Backlog:
             self._due.update(dict.fromkeys(due))
             self.turns.update(dict.fromkeys(resumed))
 
+    def hurry(self, partition: Hashable, offset: int) -> None:
+        """If this record waits for its retry, that is due now."""
+        for lot in self._lots:
+            if lot in self._delayed and any(
+                run.partition == partition and offset in run.offsets for run in lot.runs
+            ):
+                self._delayed.remove(lot)
+                self._due[lot] = None
+                self._drop_unused_timers()
+
     def discard(self, starts: Mapping[Hashable, float]) -> None:
         """Drop the waiting records from these offsets on."""
         self.put_back(self._end_filling())
@@ -268,10 +278,13 @@ class Backlog:
             if not lot.size:
                 del self._lots[lot]
                 self._delayed.discard(lot)
-        self._timers = [each for each in self._timers if each[2] in self._delayed]
-        heapify(self._timers)
+        self._drop_unused_timers()
         self.changed.update(starts)
         self.forget_idle()
+
+    def _drop_unused_timers(self) -> None:
+        self._timers = [each for each in self._timers if each[2] in self._delayed]
+        heapify(self._timers)
 
     def forget_idle(self) -> None:
         for partition in [at for at, lanes in self._lanes.items() if lanes.is_idle]:

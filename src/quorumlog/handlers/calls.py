@@ -59,7 +59,8 @@ class Call:
         self.void_from: dict[Hashable, float] = {}
         self._source = source
         self._stop = stop
-        self._until_s = source.now_s() + _SLICE_S
+        self.began_s = source.now_s()
+        self._until_s = self.began_s + _SLICE_S
 
     @property
     def handled_count(self) -> int:

@@ -23,6 +23,10 @@ class Rejection(Exception):
     """The base class of ``Reject``, which stays in the client because spans name its path."""
 
 
+class Skipped(Rejection):
+    """An operator has told a consumer group to give a record up."""
+
+
 class RetryLater(Exception):
     """The exception with which a handler or a codec says that its record is not at fault, as when a
     database is down. The record is tried again without a limit, and that costs no attempt. For a

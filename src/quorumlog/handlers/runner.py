@@ -204,6 +204,19 @@ class RecordRunner:
         self._source.window.truncate(partition, end)
         self._dispatch()
 
+    def hurry(self, partition: Hashable, offset: int) -> None:
+        """End the delay of a record that waits for its retry."""
+        self._backlog.hurry(partition, offset)
+        self._dispatch()
+
+    def slow_calls(self, min_s: float) -> Iterator[tuple[Hashable, int, float]]:
+        """The partition, first offset and duration of each handler that has run for ``min_s``."""
+        for call in self._calls:
+            running_s, index = self._source.now_s() - call.began_s, call.handled_count
+            if running_s >= min_s and call.activity.is_running:
+                for partition, offsets, _ in call.in_window(index, index + 1):
+                    yield partition, offsets[0], running_s
+
     def beside_reading(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Start a task whose error ends the work, and which a stop cancels."""
         task = self._start(work)
@@ -476,6 +489,8 @@ class RecordRunner:
         if self._reviewing.cancelling():  # the program has cancelled all tasks
             self.end(raised)
             return _Step.END
+        if isinstance(raised, failures.Skipped):
+            return await self._dead_letter(lot, call, raised)
         error = failures.uncancelled(raised)
         judgement = self._policy.judge(error, call.duration_s, is_undecodable=not call.has_begun)
         blame = judgement.blame
@@ -504,21 +519,31 @@ class RecordRunner:
         lot.postponed_at_s = min(lot.postponed_at_s, now_s) if blame is Blame.NOT_NOW else inf
         delay_s = self._policy.delay_s(judgement, lot.attempts, now_s - lot.postponed_at_s)
         self._backlog.note_failure(lot, now_s + delay_s)
+        for partition, offsets, _ in call.in_window(index, index + call.input_size):
+            source.note_failure(partition, offsets[0], error, lot.attempts, call.input_size)
         self._reports.retried(blame)
         return _Step.RETRY
 
     async def _dead_letter(self, lot: Lot, call: Call, error: BaseException) -> _Step:
         source, index = self._source, call.handled_count
         await self._wait_for_threads(call)
+        if self._options.concurrency == 1:
+            # The commit of the dead letter can only pass its record if it passes the earlier ones.
+            await self._until(lambda: len(self._calls) <= 1, None)
+            await self._wait_for_outputs(call)
+            self._finish_handled(call)
+            if self._error is not None:
+                return _Step.END
         for partition, [offset], _ in () if source.is_lost else call.in_window(index, index + 1):
-            chunk = source.window.partitions[partition].chunk_of(offset)
             try:
-                await source.dead_letter(chunk, offset, error, lot.attempts)
+                if not await source.dead_letter(partition, offset, error, lot.attempts):
+                    break
             except Exception as refusal:
                 return self._give_up(call.current_records, refusal)
             self._finish(call, index, index + 1)
             self._backlog.advance(lot, 1, is_success=False)
-            self._reports.dead_lettered()
+            if source.has_dead_letters:
+                self._reports.dead_lettered()
         return _Step.CONTINUE
 
     def _give_up(self, records: list[Any], error: BaseException) -> _Step:

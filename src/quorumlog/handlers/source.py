@@ -42,6 +42,10 @@ class Runner(Protocol):
 
     async def finish_current(self) -> None: ...
 
+    def hurry(self, partition: Hashable, offset: int) -> None: ...
+
+    def slow_calls(self, min_s: float) -> Iterator[tuple[Hashable, int, float]]: ...
+
 
 class Metrics(Protocol):
     """The part of a client's metrics that is about ``work``."""
@@ -123,6 +127,12 @@ class Source(ABC):
         """Why ``record`` cannot be passed to the handler, if ``has_undecodable``."""
         return None
 
+    def note_failure(
+        self, partition: Hashable, offset: int, error: BaseException, attempts: int, batch_size: int
+    ) -> None:
+        """A record of the window waits for another call, perhaps as the first of a batch."""
+        return
+
     def topic_of(self, partition: Any) -> str | None:
         """The topic to whose lag the unfinished records of ``partition`` count."""
         return None
@@ -152,9 +162,10 @@ class Source(ABC):
 
     @abstractmethod
     async def dead_letter(
-        self, chunk: Any, offset: int, error: BaseException, attempts: int
-    ) -> None:
-        """Store a record of the window as a dead letter."""
+        self, partition: Hashable, offset: int, error: BaseException, attempts: int
+    ) -> bool:
+        """Store a record of the window as a dead letter. Returns False if that was not done,
+        because the record has left the window or the source is lost."""
 
     @abstractmethod
     async def commit(self, *, is_last: bool) -> None:

@@ -1,7 +1,8 @@
 """The records above a group's position that are finished already.
 
 A commit stores them in the key ``finished/`` beside the position. They count only while both keys
-have the same revision, so any writer that does not know them ends them.
+have the same revision, so any writer that does not know them ends them. A member that delivers a
+record that they cover ends them first, because the later records of its key must follow again.
 """
 
 from bisect import bisect_right

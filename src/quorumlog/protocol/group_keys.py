@@ -4,7 +4,8 @@
 key                                 value
 ==================================  =============================================================
 ``member/`` token                   :class:`Member`. It ends with the member's lease
-``generation``                      empty. Each member puts it when it joins
+``generation``                      each member puts it when it joins. Empty, or the revision after
+                                    which finished ranges count (``client/groups/older_members.py``)
 ``position/`` source                the next offset. In a queue: the first one without a state
 ``prefix/`` prefix                  the number of the newest topic at the first subscription
 ``changed/`` token                  empty, for a moment. The member has changed its topics
@@ -12,10 +13,15 @@ key                                 value
 *consumer groups*
 ``seat/`` seat ``/owns/`` source    :class:`Owner`. Its revision is the epoch of the assignment
 ``seat/`` seat ``/gives/`` source   empty. The owner has to release the partition
-``seat/`` seat ``/redrive``         empty, for a moment. There are new keys ``redriven/``
+``seat/`` seat ``/redrive``         empty, for a moment. ``redriven/`` or ``skip/`` has changed
 ``letter-topic/`` source            :class:`~quorumlog.protocol.group_letters.LetterTopic`
 ``letters/`` topic ``/`` source     :class:`~quorumlog.protocol.group_letters.Tally`
 ``redriven/`` source ``/`` order    :class:`~quorumlog.protocol.group_letters.Redrive`
+``letter-round/`` writer            :class:`~quorumlog.protocol.group_letters.OpenRound`
+``repeated/`` source                :class:`~quorumlog.protocol.group_letters.Repeats`
+``stuck/`` token                    what holds it up: :mod:`quorumlog.protocol.stuck_records`
+``skip/`` source                    the offsets that an operator wants skipped
+``checks-ranges``                   empty. A :class:`CheckingMember` has joined
 ``finished/`` source                above the position: :mod:`quorumlog.protocol.finished_ranges`
 ``unused``                          the table's time since which the group has not been used
 ``moved-in``                        how far the move from the shared table has come
@@ -60,7 +66,12 @@ GIVES: Final = "gives"
 LETTER_TOPIC: Final = "letter-topic/"
 LETTERS: Final = "letters/"
 REDRIVEN: Final = "redriven/"
+LETTER_ROUND: Final = "letter-round/"
+REPEATED: Final = "repeated/"
 FINISHED: Final = "finished/"
+STUCK: Final = "stuck/"
+SKIP: Final = "skip/"
+CHECKS_RANGES: Final = "checks-ranges"
 UNUSED: Final = "unused"
 MOVED_IN: Final = "moved-in"
 SHARED_ID: Final = "id"
@@ -81,7 +92,7 @@ RESET: Final = "reset"
 _OF_TOPICS: Final = (
     *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
     *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
-    *(LETTERS, REDRIVEN),
+    *(LETTERS, REDRIVEN, REPEATED, SKIP),
 )
 """The keys with a group's progress in the topic whose name follows."""
 
@@ -127,6 +138,16 @@ class Member(NamedTuple):
     topics: list[str]
     client: str
     rejoin_ms: int
+
+
+class CheckingMember(NamedTuple):
+    """A :class:`Member` that ends finished ranges before it delivers a record that they cover."""
+
+    seat: str
+    topics: list[str]
+    client: str
+    rejoin_ms: int
+    checks_ranges: bool
 
 
 class Owner(NamedTuple):

@@ -10,7 +10,9 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 
 WAKE: Final = "redrive"
-"""The key of a seat that tells its member of a redrive."""
+"""The key of a seat that tells its member of a redrive, or of a record to skip."""
+MAX_COPIES: Final = 10_000
+MAX_REPEATS: Final = 200
 
 
 class LetterTopic(NamedTuple):
@@ -29,10 +31,11 @@ class Tally(NamedTuple):
     """The group's dead letters of one origin topic in one partition of a dead-letter topic.
 
     Attributes:
-        start: those before this offset were redriven.
+        start: those before this offset were redriven or discarded.
         end: the offset after the last one that was counted.
         letters: the number that was counted from ``start`` on.
-        copies: the offsets from ``start`` on that only repeat a redriven dead letter.
+        copies: the offsets from ``start`` on that do not count: they were redriven or discarded
+            singly, or only repeat a redriven dead letter.
     """
 
     start: int
@@ -56,6 +59,74 @@ class Redrive(NamedTuple):
     @property
     def dead(self) -> Source:
         return Source(self.topic, self.number, self.partition)
+
+
+class OpenRound(NamedTuple):
+    """The dead letters of a writer from ``round`` on are not committed. If ``member`` has left the
+    group, they never will be. All dead letters of a writer without such a key are committed."""
+
+    member: int
+    round: int
+
+
+class Stamp(NamedTuple):
+    """The header with which a dead letter names its commit. ``number`` is that of its origin."""
+
+    writer: str
+    round: int
+    number: int
+
+    def __str__(self) -> str:
+        return f"{self.writer}/{self.round}/{self.number}"
+
+    @staticmethod
+    def parse(header: bytes | None) -> "Stamp | None":
+        writer, *rest = (header or b"").decode("latin-1").split("/")
+        if len(rest) != 2:
+            return None
+        round, number = map(keys.number_of, rest)
+        return None if round is None or number is None else Stamp(writer, round, number)
+
+
+class Repeats(NamedTuple):
+    """The times at which a group has gone back in a partition, with an item in each list.
+
+    In the partition ``dead``, the dead letters before ``end`` no longer count if the offset of
+    their record is at least ``offset``.
+    """
+
+    dead: list[str]
+    ends: list[int]
+    offsets: list[int]
+
+    def covers(self, dead: Source, letter_offset: int, record_offset: int) -> bool:
+        return any(
+            letter_offset < end and record_offset >= offset and name == str(dead)
+            for name, end, offset in zip(*self, strict=False)
+        )
+
+    def with_repetition(self, dead: Source, end: int, offset: int) -> "Repeats":
+        if self.covers(dead, end - 1, offset):
+            return self
+        kept = [
+            (name, its_end, its_offset)
+            for name, its_end, its_offset in zip(*self, strict=False)
+            if name != str(dead) or its_offset < offset
+        ]
+        newest = [*kept, (str(dead), end, offset)][-MAX_REPEATS:]
+        return Repeats(*map(list, zip(*newest, strict=True)))
+
+
+def round_key(writer: str) -> str:
+    return f"{keys.LETTER_ROUND}{writer}"
+
+
+def repeats_key(origin: Source) -> str:
+    return f"{keys.REPEATED}{origin}"
+
+
+def repeats_in(value: bytes | None) -> Repeats:
+    return keys.decode(Repeats, value) or Repeats([], [], [])
 
 
 def tally_in(value: bytes | None) -> Tally:
@@ -82,6 +153,5 @@ def origin_in(key: str) -> Source | None:
     return Source.parse(key.removeprefix(keys.REDRIVEN).rpartition("/")[0])
 
 
-def redriven_count(value: bytes) -> int:
-    redrive = keys.decode(Redrive, value)
-    return 0 if redrive is None else len(redrive.offsets)
+def redrive_in(value: bytes) -> Redrive:
+    return keys.decode(Redrive, value) or Redrive("", 0, 0, [])

@@ -3,6 +3,8 @@
 from collections.abc import Container
 from dataclasses import dataclass
 
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_letters import Redrive
 from quorumlog.protocol.pending_jobs import CHUNK, HOLDER, PLACE, states_in
 
 
@@ -19,6 +21,8 @@ class PartitionProgress:
         end: for dead letters, the offset up to which they are redriven.
         is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
         is_committed: ``position`` is stored, and is not the placeholder of a Kafka group.
+        redriven: where the dead letter of the first unfinished, redriven record of a consumer
+            group is. Its age counts as lag.
     """
 
     position: int = 0
@@ -28,6 +32,14 @@ class PartitionProgress:
     end: int | None = None
     is_blocked: bool = False
     is_committed: bool = False
+    redriven: tuple[Source, int] | None = None
+
+    def add_redrive(self, redrive: Redrive) -> None:
+        self.pending += len(redrive.offsets)
+        if redrive.offsets:
+            first = redrive.dead, min(redrive.offsets)
+            if self.redriven is None or self.redriven[0] == redrive.dead:
+                self.redriven = min(first, self.redriven or first)
 
     def add_chunk(self, chunk: int, value: bytes, members: Container[int | None]) -> None:
         """Count the records of a key ``pending``. ``members`` has the queue consumers' tokens."""

@@ -23,6 +23,8 @@ ORIGIN_VERSION: Final = "quorumlog-origin-version"
 """A dead letter also has this one if its topic has a key index."""
 GROUP: Final = "quorumlog-group"
 """In a dead letter of ``work``: the consumer group, or empty for a consumer without one."""
+COMMIT: Final = "quorumlog-commit"
+"""In a dead letter of a consumer group: :class:`~quorumlog.protocol.group_letters.Stamp`."""
 
 MAX_DELAY_S: Final = 10 * 366 * 86_400
 

@@ -1,6 +1,7 @@
 """The names of topics, tables and groups."""
 
 import re
+import zlib
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
@@ -27,6 +28,8 @@ KAFKA_TRANSACTIONS: Final = "quorumlog-kafka-transactions"
 
 DEAD_LETTERS: Final = ".dead-letters"
 """The end of the name of a queue's topic for dead letters."""
+
+_REDRIVEN_CHECKPOINT: Final = "quorumlog-redriven/"
 
 SNAPSHOTS: Final = ".quorumlog-snapshots"
 """The end of the name of an event store's topic for snapshots."""
@@ -76,6 +79,19 @@ def can_have_table(group: str) -> bool:
 
 def dead_letter_topic(topic: str, group: str) -> str:
     return f"{topic}.{group}{DEAD_LETTERS}"
+
+
+def redriven_checkpoint(group: str, topic: str) -> str:
+    """The checkpoint in a dead-letter topic that outlives ``group``: its dead letters of ``topic``
+    before it are finished."""
+    if len(topic) > 80:  # the name of a checkpoint has at most 200 bytes
+        topic = f"{topic[:70]}~{zlib.crc32(topic.encode()):08x}"
+    return f"{_REDRIVEN_CHECKPOINT}{group}/{topic}"
+
+
+def group_of_checkpoint(name: str) -> str | None:
+    """The group of a :func:`redriven_checkpoint`. None for the checkpoint of a reader."""
+    return name.split("/")[1] if name.startswith(_REDRIVEN_CHECKPOINT) else None
 
 
 def check_topic_name(name: str) -> None:

@@ -1,11 +1,10 @@
 """The dead letters of a consumer group's `work` are listed, counted and redriven."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
 
-from quorumlog import InvalidArgument, Reject
+from quorumlog import InvalidArgument
 from quorumlog.client.groups.letters import counting, redriving
 from quorumlog.client.tables import ClusterTable
 from quorumlog.protocol import group_keys as keys
@@ -14,45 +13,8 @@ from quorumlog.protocol.group_letters import Tally
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes
 from support.group_members import Reader, fail_leader, fill, in_process, letters, records_of, send
+from support.group_work import figures, places, reject, run, working
 from support.waiting import until
-
-
-async def reject(record):
-    raise Reject("no")
-
-
-async def run(client, handler=None, topics="in", group="g", dead="dead", **options):
-    """Work to the end, and return the records that the handler has got."""
-    got = []
-
-    async def handle(record):
-        got.append(record)
-        if handler is not None:
-            await handler(record)
-
-    async with client.group_consumer(topics, group, follow=False) as consumer:
-        await consumer.work(handle, dead_letter_topic=dead, **options)
-    return got
-
-
-@asynccontextmanager
-async def working(client, handler, **options):
-    async with client.group_consumer("in", "g", auto_commit_s=0.2) as consumer:
-        task = asyncio.create_task(consumer.work(handler, dead_letter_topic="dead", **options))
-        try:
-            yield consumer
-        finally:
-            consumer.stop()
-            await task
-
-
-async def figures(client, group="g"):
-    info = await client.group(group).describe()
-    return info.dead_letters, info.lag
-
-
-def places(records):
-    return sorted((each.partition, each.offset) for each in records)
 
 
 @on_nodes(1)
@@ -109,16 +71,13 @@ async def test_the_topics_of_earlier_deployments_come_first(cluster, client):
 
 
 @on_nodes(1)
-async def test_a_record_that_a_crash_has_stored_twice_is_redriven_once(cluster, client):
+async def test_a_record_that_an_earlier_release_has_stored_twice_is_redriven_once(cluster, client):
     await fill(client, "in", 1, 3)
-
-    async def main(own):
-        consumer = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1)
-        await consumer.work(reject, dead_letter_topic="dead")
-
-    async with in_process(cluster, main):
-        await asyncio.sleep(3)
     await run(client, reject)
+    copies = [
+        RecordData(each.value, None, each.headers) for each in await records_of(client, "dead")
+    ]
+    await send(client, "dead", copies)
     assert len(await records_of(client, "dead")) == 6
     for offset in range(3):
         assert [each[0] for each in await letters(client)] == list(range(offset, 3))

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from quorumlog.client.consuming.consumed import decoded_or_error, versions_for
 from quorumlog.client.consuming.record_pages import PagePart
-from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.models import ConsumedRecord, as_redriven
 from quorumlog.codec import Codec
 from quorumlog.errors import UndecodableValue
 from quorumlog.handlers.window import Chunk
@@ -48,10 +48,10 @@ class RecordChunk(Chunk):
         record = self.stored(offset)
         if record.headers:
             record = record._replace(headers=dict(record.headers))
-        if self._codec is None:
-            return record
-        decoded = decoded_or_error(self._codec, self._versions, record)
-        return in_place_of(decoded) if isinstance(decoded, UndecodableValue) else decoded
+        if self._codec is not None:
+            decoded = decoded_or_error(self._codec, self._versions, record)
+            record = in_place_of(decoded) if isinstance(decoded, UndecodableValue) else decoded
+        return as_redriven(record) if offset < 0 else record
 
     def keep_only(self, offsets: list[int]) -> None:
         if offsets:

@@ -1,15 +1,15 @@
 """A consumer as the source of ``work`` (``handlers/source.py``)."""
 
 from abc import abstractmethod
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from operator import attrgetter, itemgetter, methodcaller
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from quorumlog.client.consuming.chunks import RecordChunk, in_place_of
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.consuming.wakeup import Wakeup
-from quorumlog.client.models import RecordMetadata
+from quorumlog.client.models import ConsumedRecord, RecordMetadata
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import (
     InvalidArgument,
@@ -129,14 +129,16 @@ class TopicSource(Source):
         return record.value if isinstance(record.value, UndecodableValue) else None
 
     async def dead_letter(
-        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
-    ) -> None:
-        await self._append_letter(chunk, offset, error, attempts)
+        self, partition: Any, offset: int, error: BaseException, attempts: int
+    ) -> bool:
+        await self._appender(partition, offset, error, attempts)({})
+        return True
 
-    async def _append_letter(
-        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
-    ) -> tuple[str, RecordMetadata]:
-        """Returns the topic of the record, and where its dead letter is."""
+    def _appender(
+        self, partition: Any, offset: int, error: BaseException, attempts: int
+    ) -> Callable[[Mapping[str, object]], Awaitable[RecordMetadata]]:
+        """Return a function that appends the dead letter of a record, with further headers."""
+        chunk = cast(RecordChunk, self.window.partitions[partition].chunk_of(offset))
         stored = chunk.stored(offset)
         added = {
             headers.ORIGIN_TOPIC: stored.topic,
@@ -149,6 +151,11 @@ class TopicSource(Source):
         }
         if (version := chunk.version(offset)) >= 0:
             added[headers.ORIGIN_VERSION] = version
+        return lambda more: self._append_letter(stored, {**added, **more})
+
+    async def _append_letter(
+        self, stored: ConsumedRecord, added: Mapping[str, object]
+    ) -> RecordMetadata:
         encoded = {name: str(value).encode(errors="replace") for name, value in added.items()}
         send = methodcaller(
             "send",
@@ -158,10 +165,10 @@ class TopicSource(Source):
             timestamp=given_time_ms(stored),
         )
         try:
-            return stored.topic, await send(self._producer)
+            return cast(RecordMetadata, await send(self._producer))
         except UnknownTopic as error:  # an operator has discarded the earlier dead letters
             async with await self._services.dead_letter_producer(error.topic) as producer:
-                return stored.topic, await send(producer)
+                return cast(RecordMetadata, await send(producer))
 
     def close(self) -> None:
         if self._producer is not None:

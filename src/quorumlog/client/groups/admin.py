@@ -16,13 +16,18 @@ from dataclasses import dataclass, replace
 from itertools import dropwhile
 from typing import Final, Literal, NamedTuple
 
-from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     GroupServices,
     position_key,
     sources_of,
+)
+from quorumlog.client.groups.letters.keeping import (
+    keep_group_progress,
+    keep_queue_progress,
+    take_back_redrives,
 )
 from quorumlog.client.groups.letters.reading import (
     LetterRange,
@@ -38,9 +43,11 @@ from quorumlog.client.groups.models import (
     GroupInfo,
     GroupPartition,
     Reset,
+    StuckRecord,
     TopicPartition,
 )
 from quorumlog.client.groups.shared import delete_shared, find_shared, list_shared
+from quorumlog.client.groups.skipping import request_skip
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
 from quorumlog.client.routing.routes import TopicLayout
@@ -69,6 +76,7 @@ from quorumlog.protocol.names import (
     can_have_table,
     dead_letter_topic,
 )
+from quorumlog.protocol.stuck_records import Stuck
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.quoting import command_line
@@ -115,6 +123,19 @@ def _first_of(offsets: range, count: int | None, losses: Sequence[range]) -> ran
                 return range(offsets.start, part.start + count)
             count -= len(part)
     return offsets
+
+
+def _place_of_letter(
+    count: int | None, partition: int | None, offset: int | None
+) -> tuple[int, int] | None:
+    if partition is None and offset is None:
+        return None
+    if partition is None or offset is None or count is not None:
+        raise InvalidArgument(
+            "to choose one dead letter, give both the partition and the offset of its record, and "
+            "no count"
+        )
+    return count_of(partition, "partition"), checked_offset(offset)
 
 
 async def list_groups(services: GroupServices) -> dict[str, Kind]:
@@ -215,6 +236,8 @@ class Group:
                 appended_ms = await self._append_time_ms(source, layout, oldest, bucket)
                 if appended_ms is not None:
                     lag_s = max(services.tables.clock.wall_ms() - appended_ms, 0) / 1000
+        if progress.redriven is not None:
+            lag_s = max(lag_s, await self._age_of_letter_s(*progress.redriven, bucket))
         member = stored.member_of(source)
         waiting = progress.pending - progress.delivered
         is_blocked = progress.is_blocked and lag > progress.pending
@@ -229,7 +252,22 @@ class Group:
             waiting,
             is_blocked=is_blocked,
             deleted=progress.deleted(unread.deleted) if kind == "consumer" else 0,
+            stuck=tuple(map(self._stuck_record, stored.stuck.get(source, ()))),
         )
+
+    def _stuck_record(self, stuck: Stuck) -> StuckRecord:
+        waited_s = max(self._services.tables.clock.wall_ms() - stuck.since_ms, 0) / 1000
+        return StuckRecord(stuck.offset, stuck.attempts, waited_s, stuck.reason, stuck.is_redriven)
+
+    async def _age_of_letter_s(self, dead: Source, offset: int, bucket: _BucketPatience) -> float:
+        # A description needs no access to the dead-letter topic.
+        with suppress(PermissionDenied, Unavailable, OffsetOutOfRange):
+            layout = await self._services.find(dead.topic)
+            if layout is not None and dead in sources_of(dead.topic, layout):
+                appended_ms = await self._append_time_ms(dead, layout, offset, bucket)
+                if appended_ms is not None:
+                    return max(self._services.tables.clock.wall_ms() - appended_ms, 0) / 1000
+        return 0.0
 
     async def _append_time_ms(
         self, source: Source, layout: TopicLayout, offset: int, bucket: _BucketPatience
@@ -310,7 +348,8 @@ class Group:
 
     async def drop_topic(self, topic: str) -> None:
         """Make the group forget a topic that it no longer reads: its positions and its lag there.
-        A queue also forgets its unfinished records. The topic and its dead letters remain.
+        A queue also forgets its unfinished records. The topic and its dead letters remain, and
+        redriven records that are not finished become dead letters again.
 
         A member that reads the topic later begins at its ``start``.
 
@@ -332,6 +371,10 @@ class Group:
                     f"group {self.name!r} does not have topic {topic!r}: see its topics with "
                     f"`{command}`"
                 )
+            if kind == "queue":
+                await keep_queue_progress(self._services, stored, self.name, [topic])
+            elif stored.redrive_keys:
+                await take_back_redrives(table, self.name, topic)
             if await self._write(table, stored.generation, deletions, kind):
                 return
         raise UnsafeChange(
@@ -395,12 +438,13 @@ class Group:
             )
 
     async def delete(self) -> None:
-        """Delete the group with its positions. Dead-letter topics remain.
+        """Delete the group with its positions. Dead-letter topics remain. A later group with this
+        name has the dead letters that were neither finished after a redrive nor discarded.
 
         Raises:
             UnsafeChange: the group has members, or outputs that have not reached their topics.
         """
-        _, table = await self._table()
+        kind, table = await self._table()
         stored = await StoredGroup.read(table)
         self._check_empty(stored)
         if table.name.startswith(SHARED_GROUP):
@@ -413,6 +457,10 @@ class Group:
                 "topics: check that those exist and have leaders, purge the deleted topics that "
                 "the group has read, and try again"
             )
+        if kind == "queue":
+            await keep_queue_progress(self._services, stored, self.name, stored.settings)
+        elif stored.tallies:
+            await keep_group_progress(self._services, table, self.name)
         await self._services.delete_topic(table.name)
 
     # -- dead letters --------------------------------------------------------------------------
@@ -524,7 +572,14 @@ class Group:
         ranges = await self._letter_ranges(table, topic, start, first)
         return ranges[0].dead.topic if ranges else None
 
-    async def redrive(self, topic: str, count: int | None = None) -> int:
+    async def redrive(
+        self,
+        topic: str,
+        count: int | None = None,
+        *,
+        partition: int | None = None,
+        offset: int | None = None,
+    ) -> int:
         """Deliver the dead letters of ``topic`` again, only to this group. Returns their number.
 
         In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
@@ -534,12 +589,62 @@ class Group:
 
         Args:
             count: only this number of the first ones that :meth:`dead_letters` returns. None: all.
+            partition, offset: only the dead letter of the record that is there in ``topic``.
         """
+        return await self._take_letters(topic, count, partition, offset, discards=False)
+
+    async def discard_dead_letters(
+        self,
+        topic: str,
+        count: int | None = None,
+        *,
+        partition: int | None = None,
+        offset: int | None = None,
+    ) -> int:
+        """Make dead letters of ``topic`` no longer count, so that no redrive delivers them. Returns
+        their number. They stay in their topic. The arguments are those of :meth:`redrive`."""
+        return await self._take_letters(topic, count, partition, offset, discards=True)
+
+    async def skip(self, topic: str, partition: int, offset: int) -> bool:
+        """Give up one unfinished record, as if its handler had raised ``Reject``. Members can run.
+
+        It becomes a dead letter. In a consumer group without a ``dead_letter_topic``, it only
+        counts as finished.
+
+        Returns False if the record is not finished within 5 s. In a consumer group, it is then
+        skipped when its running handler has failed, or when a member runs ``work``.
+
+        Raises:
+            InvalidArgument: the record does not exist, or is finished.
+        """
+        partition, offset = count_of(partition, "partition"), checked_offset(offset)
+        kind, table = await self._table()
+        layout = await self._services.layout(topic)
+        if partition >= layout.partitions:
+            layout = await self._services.readers.routes.layout_with(topic, partition)
+        source = sources_of(topic, layout)[partition]
+        if kind == "queue":
+            raise InvalidArgument("a queue cannot skip a job")
+        return await request_skip(self._services, table, self.name, source, layout.id, offset)
+
+    async def _take_letters(
+        self,
+        topic: str,
+        count: int | None,
+        partition: int | None,
+        offset: int | None,
+        *,
+        discards: bool,
+    ) -> int:
         if count is not None:
             count = checks.number("count", count)
+        place = _place_of_letter(count, partition, offset)
         kind, table = await self._table_with_letters(topic)
         if kind == "consumer":
-            return await Redriver(self._services, table, self.name, topic).run(count)
+            redriver = Redriver(self._services, table, self.name, topic, discards=discards)
+            return await (redriver.run(count) if place is None else redriver.take_one(*place))
+        if discards or place is not None:
+            raise InvalidArgument("a queue can only redrive its oldest dead letters")
         while True:
             dead = await self._dead_range(table, topic)
             if dead is None or not dead.offsets:
@@ -600,7 +705,8 @@ class SyncGroup(Handle):
 
     def drop_topic(self, topic: str) -> None:
         """Make the group forget a topic that it no longer reads: its positions and its lag there.
-        A queue also forgets its unfinished records. The topic and its dead letters remain.
+        A queue also forgets its unfinished records. The topic and its dead letters remain, and
+        redriven records that are not finished become dead letters again.
 
         A member that reads the topic later begins at its ``start``.
 
@@ -611,7 +717,8 @@ class SyncGroup(Handle):
         self._background.run(self._group.drop_topic(topic))
 
     def delete(self) -> None:
-        """Delete the group with its positions. Dead-letter topics remain.
+        """Delete the group with its positions. Dead-letter topics remain. A later group with this
+        name has the dead letters that were neither finished after a redrive nor discarded.
 
         Raises:
             UnsafeChange: the group has members, or outputs that have not reached their topics.
@@ -627,7 +734,14 @@ class SyncGroup(Handle):
         """
         return self._background.iterate(self._group.dead_letters(topic, start))
 
-    def redrive(self, topic: str, count: int | None = None) -> int:
+    def redrive(
+        self,
+        topic: str,
+        count: int | None = None,
+        *,
+        partition: int | None = None,
+        offset: int | None = None,
+    ) -> int:
         """Deliver the dead letters of ``topic`` again, only to this group. Returns their number.
 
         In a consumer group, only ``work`` gets them. Deleted events count, but are not delivered.
@@ -637,5 +751,37 @@ class SyncGroup(Handle):
 
         Args:
             count: only this number of the first ones that :meth:`dead_letters` returns. None: all.
+            partition, offset: only the dead letter of the record that is there in ``topic``.
         """
-        return self._background.run(self._group.redrive(topic, count))
+        return self._background.run(
+            self._group.redrive(topic, count, partition=partition, offset=offset)
+        )
+
+    def discard_dead_letters(
+        self,
+        topic: str,
+        count: int | None = None,
+        *,
+        partition: int | None = None,
+        offset: int | None = None,
+    ) -> int:
+        """Make dead letters of ``topic`` no longer count, so that no redrive delivers them. Returns
+        their number. They stay in their topic. The arguments are those of :meth:`redrive`.
+        """
+        return self._background.run(
+            self._group.discard_dead_letters(topic, count, partition=partition, offset=offset)
+        )
+
+    def skip(self, topic: str, partition: int, offset: int) -> bool:
+        """Give up one unfinished record, as if its handler had raised ``Reject``. Members can run.
+
+        It becomes a dead letter. In a consumer group without a ``dead_letter_topic``, it only
+        counts as finished.
+
+        Returns False if the record is not finished within 5 s. In a consumer group, it is then
+        skipped when its running handler has failed, or when a member runs ``work``.
+
+        Raises:
+            InvalidArgument: the record does not exist, or is finished.
+        """
+        return self._background.run(self._group.skip(topic, partition, offset))

@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from quorumlog.client.consuming.consumed import decoded_value
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
-from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.models import ConsumedRecord, as_redriven
 from quorumlog.client.output_barrier import OutputsSince
 from quorumlog.codec import Codec
 from quorumlog.errors import AssignmentLost, InvalidArgument
@@ -48,6 +48,7 @@ def original(record: ConsumedRecord) -> ConsumedRecord:
         return record  # a program has appended it
     rest.pop(headers.ORIGIN_VERSION, None)
     rest.pop(headers.GROUP, None)
+    rest.pop(headers.COMMIT, None)
     rest.pop(headers.ATTEMPTS, None)
     rest.pop(headers.REASON, None)
     name = topic.decode(errors="replace")
@@ -123,7 +124,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
             )
             if job.HasField("event_time_ms"):
                 record = with_event_time(record, job.event_time_ms)
-            self._record = original(record) if job.is_redriven else record
+            self._record = as_redriven(original(record)) if job.is_redriven else record
         return self._record
 
     @property
@@ -157,6 +158,11 @@ class Delivery(KeepsFormerNames, Generic[V]):
     @property
     def offset(self) -> int:
         return self.record.offset
+
+    @property
+    def is_redriven(self) -> bool:
+        """Whether the record was a dead letter, and a redrive has delivered it again."""
+        return self._message.is_redriven
 
     @property
     def timestamp_ms(self) -> int:

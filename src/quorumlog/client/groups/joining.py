@@ -28,6 +28,7 @@ from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.consuming.topic_finder import MAX_TOPICS, TopicFinder
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.older_members import next_generation
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.routing.retry import can_retry
@@ -52,7 +53,8 @@ from quorumlog.errors import (
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import CommitNote, encode_note, note_key
 from quorumlog.protocol.group_keys import Member, Source
-from quorumlog.protocol.names import MAX_GROUP_CHARACTERS, check_name
+from quorumlog.protocol.group_letters import WAKE
+from quorumlog.protocol.names import MAX_GROUP_CHARACTERS, QUEUE_TABLE, check_name
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.quoting import command_line
@@ -62,6 +64,7 @@ from quorumlog.runtime.tasks import as_future, gather, start_task
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
+    from quorumlog.client.client_state import ClientStateCalls
     from quorumlog.client.keyed import KeyedCalls
 
 _log = get_logger(__name__)
@@ -74,6 +77,7 @@ RETRY_S: Final = 0.2
 
 _CLOSE_S: Final = 2.0
 """How long a client that closes waits for its members to leave."""
+_WAKE_TTL_S: Final = 1.0
 _MIN_TTL_MS: Final = 200
 _MAX_CLAIMS: Final = 2
 """A member waits for this number of others to store the first positions. If they all fail, it tries
@@ -101,6 +105,7 @@ class GroupServices:
     members: dict[Any, None]
     topic_config: Callable[[str], Awaitable[TopicConfig]]
     keyed_calls: "Callable[[], KeyedCalls]"
+    client_state: "Callable[[], ClientStateCalls]"
 
     async def close(self) -> None:
         """Let all members leave. Those that cannot in time lose their leases later."""
@@ -271,9 +276,15 @@ async def announce(
     """Write the key of a member. Returns its seat and the revision."""
     seat = str(lease.id) if instance is None else f"@{instance}"
     client = f"{socket.gethostname()}:{os.getpid()}"
-    member = keys.encode(Member(seat, list(topics), client, rejoin_ms))
-    transaction = table.transaction().put(f"{keys.MEMBER}{lease.id}", member, lease=lease)
-    return seat, (await transaction.put(keys.GENERATION, b"").commit()).revision
+    key, member = f"{keys.MEMBER}{lease.id}", Member(seat, list(topics), client, rejoin_ms)
+    if table.name.startswith(QUEUE_TABLE):
+        transaction = table.transaction().put(key, keys.encode(member), lease=lease)
+        return seat, (await transaction.put(keys.GENERATION, b"").commit()).revision
+    value = keys.encode(keys.CheckingMember(*member, checks_ranges=True))
+    while True:
+        transaction = await next_generation(table)
+        with suppress(ComparisonFailed):
+            return seat, (await transaction.put(key, value, lease=lease).commit()).revision
 
 
 async def wake_assignor(table: AsyncTable[bytes], lease: AsyncLease) -> None:
@@ -284,6 +295,18 @@ async def wake_assignor(table: AsyncTable[bytes], lease: AsyncLease) -> None:
     key = f"{keys.CHANGED}{lease.id}"
     await table.put(key, b"", lease=lease)
     await table.delete(key)
+
+
+async def wake_members(table: AsyncTable[bytes], topic: str) -> None:
+    """Make the members that read ``topic`` look for an operator's requests. They watch only their
+    seats. Those that join later look by themselves."""
+    members = [keys.decode(Member, each.value) for each in await table.list(keys.MEMBER)]
+    seats = sorted({each.seat for each in members if each and topic in each.topics})
+    for first in range(0, len(seats), PARTITIONS_PER_WRITE):
+        transaction = table.transaction()
+        for seat in seats[first : first + PARTITIONS_PER_WRITE]:
+            transaction.put(f"{keys.SEAT}{seat}/{WAKE}", b"", ttl_s=_WAKE_TTL_S)
+        await transaction.commit()
 
 
 async def store_starts(

@@ -34,11 +34,12 @@ owned partition has a reader, and each commit runs in ``_try``. They wake a wait
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple
 from weakref import ref
 
 from quorumlog.client.consuming.consumed import prepare_codec
@@ -48,7 +49,7 @@ from quorumlog.client.consuming.record_pages import RecordCursor
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.consuming.wakeup import Wakeup
-from quorumlog.client.groups import joining, missing_positions
+from quorumlog.client.groups import joining, missing_positions, older_members
 from quorumlog.client.groups.ends import GroupEnds
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
@@ -88,6 +89,7 @@ from quorumlog.protocol.finished_ranges import (
     finished_key,
 )
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
+from quorumlog.protocol.group_letters import Repeats, repeats_in, repeats_key
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.logger import get_logger
@@ -172,9 +174,12 @@ class Owned:
         reader: has the other two positions. It runs once the program knows of the partition.
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
         requested: the position of the last commit, which may still be on its way.
+        goes_back: a seek has gone back to records that the group may have as finished, and no
+            commit has said so.
         finished: the records above the position that are known to be finished. Each commit stores
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
+        repeats: tells which redriven records the group has gone back to since they were given up.
         redrives: the redriven records that ``work`` is delivering. Each commit stores what is left.
     """
 
@@ -187,9 +192,11 @@ class Owned:
     reader: PartitionReader[Any]
     is_deleted: bool = False
     requested: int = 0
+    goes_back: bool = False
     finished: FinishedRanges = NO_RANGES
     committed_finished: FinishedRanges = NO_RANGES
     newest_ms: int = 0
+    repeats: Repeats = field(default_factory=lambda: repeats_in(None))
     redrives: "dict[str, Progress]" = field(default_factory=dict)
 
     @property
@@ -203,13 +210,8 @@ class Owned:
         self.redrives = {key: it for key, it in self.redrives.items() if it.stored is not None}
 
 
-class DeadLetterWork(Protocol):
-    """What ``work`` does about dead letters when its member asks."""
-
-    def note_redrive(self) -> None: ...
-
-    async def count_dead_letters(self) -> None:
-        """This precedes each commit."""
+Beside = Callable[[AsyncTransaction[bytes]], Awaitable[None]]
+"""Adds changes to a commit. It is called again if it has compared a tally that has changed."""
 
 
 class _Commit:
@@ -280,7 +282,11 @@ class Member(Generic[V]):
         self.wakeup = Wakeup(options.reader.max_bytes, options.reader.prefetch_bytes)
         self.cursor: RecordCursor[V] = self.wakeup.cursor
         self.has_open_transaction = self.is_at_end = False
-        self._letters: DeadLetterWork | None = None
+        self._on_request: Callable[[], None] | None = None
+        """Tells ``work`` that an operator has redriven records, or wants one skipped."""
+        self._unchecked: dict[Owned, None] = {}
+        """The partitions whose next records may be ones that the group has as finished."""
+        self._checking = asyncio.Lock()
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self.services = services
@@ -450,8 +456,8 @@ class Member(Generic[V]):
         recalled: list[TopicPartition] = []
         for change in changes:
             parsed = keys.parse_seat_key(change.key)
-            if parsed is None and not change.is_deleted and self._letters is not None:
-                self._letters.note_redrive()  # which writes the only other key of a seat
+            if parsed is None and not change.is_deleted and self._on_request is not None:
+                self._on_request()  # which writes the only other key of a seat
             if parsed is None or change.is_deleted:
                 continue
             _, what, source = parsed
@@ -466,8 +472,11 @@ class Member(Generic[V]):
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
         for chunk in _chunks(list(assigned)):
-            wanted = [*missing_positions.keys_of(chunk), *map(finished_key, chunk)]
+            wanted = [*missing_positions.keys_of(chunk), keys.GENERATION]
+            wanted += [*map(finished_key, chunk), *map(repeats_key, chunk)]
             stored = await self.table.get_many(wanted)
+            if keys.GENERATION in stored and not stored[keys.GENERATION].value:
+                await older_members.note_departure(self.table)
             for source in chunk:
                 await self._offer(lease, source, assigned[source], stored)
         # The program has never seen these partitions, so they are released without a rebalance.
@@ -519,10 +528,15 @@ class Member(Generic[V]):
             served,
             position,
             self._reader(place, position),
+            requested=position,
         )
+        if (repeats := entries.get(repeats_key(source))) is not None:
+            owned.repeats = repeats_in(repeats.value)
         ranges = entries.get(finished_key(source))
         if ranges is not None and ranges.revision == served:
-            owned.finished = owned.committed_finished = decode_ranges(ranges.value, position)
+            owned.committed_finished = decode_ranges(ranges.value, position)
+            if older_members.is_trusted(ranges, entries.get(keys.GENERATION)):
+                owned.finished = owned.committed_finished
 
     def _start_task(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Start a task without which the member would miss records."""
@@ -602,6 +616,7 @@ class Member(Generic[V]):
                 revoking = None if lease is None else lease._abandon()
                 self.services.members.pop(self, None)
                 self._owned.clear()
+                self._unchecked.clear()
                 self._last_positions.clear()
                 self._readers = ReaderSet(self.wakeup, self._tasks, _place_of)  # frees the pages
                 await self._tasks.close()
@@ -791,6 +806,9 @@ class Member(Generic[V]):
         deadline_s = None if timeout_s is None else loop.time() + timeout_s
         ready, is_late = None, False
         while not cursor.is_stopped:
+            if self._unchecked and self._next_unchecked() is not None:
+                await cursor.wait(self.end_outdated)
+                continue
             ready = self._ready(max_records)
             if ready is not None or is_late:
                 break
@@ -875,6 +893,8 @@ class Member(Generic[V]):
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
+            if owned.committed_finished.edges:
+                self._unchecked[owned] = None
             self._readers.add(owned.reader)
             self.wakeup.streams.note_assigned(owned.place, owned.committed)
             self._read(owned)
@@ -893,6 +913,9 @@ class Member(Generic[V]):
 
     def wake(self) -> None:
         self.wakeup.notify()
+
+    def owned(self, place: TopicPartition) -> Owned | None:
+        return self._owned.get(place)
 
     def kept(self, place: TopicPartition) -> Owned | None:
         """Return a partition if the program has it, and no rebalance is about it."""
@@ -932,6 +955,8 @@ class Member(Generic[V]):
     def _drop(self, places: Iterable[TopicPartition]) -> list[Owned]:
         """Stop reading these partitions, remove them from the assignment, and return them."""
         dropped = [self._owned.pop(place) for place in places]
+        for owned in dropped:
+            self._unchecked.pop(owned, None)
         for owned in dropped:
             self._readers.remove(owned.place)
             self.wakeup.streams.note_dropped(owned.place, owned.reader.next_offset)
@@ -1019,10 +1044,59 @@ class Member(Generic[V]):
     async def seek(self, place: TopicPartition, start: Start) -> None:
         owned = self._of(place)
         offset = await self.services.offset(place, self._layouts[place.topic].id, start)
+        is_new = self.kept(place) is None and self._rebalance and self._rebalance.kind == "assigned"
+        if is_new and offset == start and offset < owned.committed:
+            from quorumlog.client.groups.letters.repeats import check_stored_offset
+
+            skipped = range(offset, owned.committed)
+            await check_stored_offset(self.services, self.table, self.group, owned.source, skipped)
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
+        window = None if self.work is None else self.work.window.partitions.get(place)
+        passed = max(owned.requested, owned.finished.end, owned.committed_finished.end)
+        owned.goes_back = offset < max(passed, window.finished_end if window else 0)
+        if owned.goes_back:
+            self._unchecked[owned] = None
         owned.finished = NO_RANGES
         self._readers.seek(place, offset)
+
+    def _next_unchecked(self) -> Owned | None:
+        """A rebalance withholds the records of its partitions, and its callback may still seek."""
+        return next((each for each in self._unchecked if self.kept(each.place) is each), None)
+
+    async def end_outdated(self) -> None:
+        """Before records are delivered that the group has as finished, end its finished ranges and
+        their dead letters. Otherwise a crash would skip the later records of their keys."""
+        async with self._checking:
+            while (owned := self._next_unchecked()) is not None:
+                reader = owned.reader
+                with suppress(QuorumlogError):  # the member has left its group, or is closed
+                    await self._end_outdated(owned)
+                if owned.reader is reader:  # otherwise the program has sought again
+                    owned.goes_back = False
+                    self._unchecked.pop(owned, None)
+
+    async def _end_outdated(self, owned: Owned) -> None:
+        async with self._committing:  # earlier commits may store ranges and dead letters
+            is_work = self.work is not None
+        if not self._skips_finished:
+            owned.finished = NO_RANGES
+        has_outdated_ranges = bool(owned.committed_finished.edges) and not owned.finished.edges
+        if not (has_outdated_ranges or (is_work and owned.goes_back)):
+            return
+        from quorumlog.client.groups.letters.repeats import Repetition
+
+        reader = owned.reader
+        offset = reader.next_offset if is_work else owned.requested  # a loop commits by itself
+        repetition = Repetition(self.table, owned.source, offset)
+        await repetition.find(self.services, self.group)
+        if owned.reader is reader and self._owned.get(owned.place) is owned:
+            await self._store({owned: offset}, beside=repetition.write)
+            owned.repeats = repetition.repeats or owned.repeats
+
+    @property
+    def _skips_finished(self) -> bool:
+        return self.work is not None
 
     def move(self, place: TopicPartition, offset: int) -> None:
         self._readers.move(place, offset)
@@ -1065,16 +1139,18 @@ class Member(Generic[V]):
         window limits every commit."""
         return self.wakeup.work
 
-    def begin_work(self, work: "WorkSource", letters: DeadLetterWork) -> None:
+    def begin_work(self, work: "WorkSource", on_request: Callable[[], None]) -> None:
         self.wakeup.begin_work(work)
-        self._letters = letters
+        self._on_request = on_request
 
     def end_work(self) -> None:
         """All records before the positions are finished, and their outputs are stored."""
         self.wakeup.end_work()
-        self._read_during = self._letters = None
+        self._read_during = self._on_request = None
         for owned in self._owned.values():
             owned.redrives = {}
+            if owned.finished.edges or owned.committed_finished.edges:
+                self._unchecked[owned] = None  # a loop may follow
         self.mark_processed()
         self.known_generation = self.generation
         self._outputs.skip_all()
@@ -1113,6 +1189,12 @@ class Member(Generic[V]):
         finally:
             self.known_generation = self.generation
 
+    async def commit_with(self, places: Collection[TopicPartition], beside: Beside) -> None:
+        """Commit what ``work`` has finished in a few partitions, in one transaction."""
+        owned = [self._owned[each] for each in sorted(places)]
+        self.mark_processed()
+        await self._store({each: each.reader.next_offset for each in owned}, beside=beside)
+
     async def commit_offsets(
         self, offsets: Mapping[str, Mapping[int, int]], *, rewind: bool = False
     ) -> dict[TopicPartition, int]:
@@ -1145,6 +1227,7 @@ class Member(Generic[V]):
         positions: Mapping[Owned, int],
         released: Sequence[Owned] = (),
         outputs: AsyncTransaction[bytes] | None = None,
+        beside: Beside | None = None,
     ) -> dict[TopicPartition, int]:
         """Commit ``positions`` and ``outputs``, and give up the partitions ``released``. Returns
         the positions that have moved.
@@ -1158,11 +1241,15 @@ class Member(Generic[V]):
         # Now, because a later transaction may finish a record while this commit waits its turn.
         commits, room = {}, _RANGES_PER_COMMIT
         for owned, offset in positions.items():
-            owned.requested = position = self._committable(owned, offset)
-            ranges = owned.finished.above(position, min(room, MAX_RANGES))
+            unfinished = self._committable(owned, max(offset, owned.reader.next_offset))
+            owned.requested = position = min(offset, unfinished)
+            # A lower position repeats finished records, which their later ones must follow.
+            count = min(room, MAX_RANGES) if position == unfinished else 0
+            ranges = owned.finished.above(position, count)
             room -= len(ranges.edges) // 2
             commits[owned] = _Commit(owned, position, ranges)
-        storing = self._tasks.start(self._try(lease, commits, released, outputs), self.group)
+        attempt = self._try(lease, commits, released, outputs, beside)
+        storing = self._tasks.start(attempt, self.group)
         self._storing = storing
         await asyncio.wait([storing])
         if storing.cancelled():
@@ -1178,6 +1265,7 @@ class Member(Generic[V]):
         commits: Mapping[Owned, _Commit],
         released: Sequence[Owned],
         outputs: AsyncTransaction[bytes] | None,
+        beside: Beside | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
         """Store ``commits`` and ``outputs``, and release partitions. Returns the moved
         positions.
@@ -1195,23 +1283,29 @@ class Member(Generic[V]):
                 (len(each.changed_redrives) for each in changed.values()), default=0
             )
             leaving = dict.fromkeys(released)
-            touched = [each for each in {**changed, **leaving} if not each.is_deleted]
+            compared = commits if beside else changed
+            touched = [each for each in {**compared, **leaving} if not each.is_deleted]
+
+            def begin(chunk: Sequence[Owned]) -> AsyncTransaction[bytes]:
+                transaction = (outputs or self.table.transaction()).if_held(lease)
+                for owned in chunk:
+                    transaction.if_revision(owned.key, owned.epoch)
+                    if owned in changed:
+                        changed[owned].write(transaction)
+                    if owned in leaving:
+                        gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
+                        transaction.delete(owned.key).delete(gives)
+                return transaction
+
             try:
                 if moved and self.work is None:  # `work` waits for the outputs of each record
                     await self._wait_for_outputs()
-                if self._letters is not None:
-                    await self._letters.count_dead_letters()
-                # Outputs must be atomic with all positions, so they need a single transaction.
-                for chunk in [touched] if outputs else _chunks(touched, most_redrives):
-                    transaction = (outputs or self.table.transaction()).if_held(lease)
-                    for owned in chunk:
-                        transaction.if_revision(owned.key, owned.epoch)
-                        if owned in changed:
-                            changed[owned].write(transaction)
-                        if owned in leaving:
-                            gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
-                            transaction.delete(owned.key).delete(gives)
-                    await transaction.commit()
+                if beside is not None:
+                    await _commit_beside(partial(begin, touched), beside)
+                else:
+                    # Outputs must be atomic with all positions, so they need a single transaction.
+                    for chunk in [touched] if outputs else _chunks(touched, most_redrives):
+                        await begin(chunk).commit()
             except QuorumlogError as error:
                 self.leave(f"a commit has failed: {error}", lease)
                 is_lost = isinstance(error, LeaseEnded | ComparisonFailed)
@@ -1226,6 +1320,18 @@ class Member(Generic[V]):
         """Raises the error of an output that was lost, whose input must be delivered again."""
         if (loss := await self._outputs.first_loss()) is not None:
             raise loss
+
+
+async def _commit_beside(begin: Callable[[], AsyncTransaction[bytes]], beside: Beside) -> None:
+    while True:
+        transaction = begin()
+        await beside(transaction)
+        try:
+            await transaction.commit()
+            return
+        except ComparisonFailed as error:
+            if not all(each.key.startswith(keys.LETTERS) for each in error.failed):
+                raise
 
 
 def _place_of(reader: PartitionReader[Any]) -> TopicPartition:

@@ -34,6 +34,25 @@ class GroupMember:
 
 @subclassable
 @dataclass(frozen=True, slots=True)
+class StuckRecord:
+    """A record that a handler has failed on, has postponed, or has had for long. It is in ``stuck``
+    of a partition of ``client.group(name).describe()``, and ``skip`` gives it up.
+
+    Attributes:
+        attempts: the calls that have failed. Postponing it costs none.
+        waited_s: the time since its first call without success.
+        reason: the last exception, as in a dead letter.
+    """
+
+    offset: int
+    attempts: int
+    waited_s: float
+    reason: str
+    is_redriven: bool
+
+
+@subclassable
+@dataclass(frozen=True, slots=True)
 class GroupPartition:
     """How far a group is in one partition, in ``client.group(name).describe().partitions``.
 
@@ -52,6 +71,8 @@ class GroupPartition:
             ``position`` on have to wait, even if they are due.
         deleted: in a consumer group, the number of offsets from ``position`` on that retention or
             ``delete_before`` has deleted. Unless it is 0, a member raises ``OffsetOutOfRange``.
+        stuck: up to five of the records that hold it up, the oldest first. In a consumer group,
+            only a member that runs ``work`` names them.
     """
 
     topic: str
@@ -65,6 +86,7 @@ class GroupPartition:
     waiting: int = 0
     is_blocked: bool = field(default=False, kw_only=True)
     deleted: int = field(default=0, kw_only=True)
+    stuck: tuple[StuckRecord, ...] = field(default=(), kw_only=True)
 
 
 @subclassable

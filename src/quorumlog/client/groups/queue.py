@@ -21,6 +21,7 @@ from quorumlog.client.groups.job_order import JobOrder
 from quorumlog.client.groups.job_runner import DEFAULT_GRACE_S, JobRunner
 from quorumlog.client.groups.jobs import J, Job
 from quorumlog.client.groups.joining import GroupServices
+from quorumlog.client.groups.letters.keeping import take_over_queue_progress
 from quorumlog.client.groups.session import GIVEN_BACK, Session
 from quorumlog.client.groups.shared import find_shared
 from quorumlog.client.routing.routes import TopicLayout
@@ -158,11 +159,11 @@ class Queue(KeepsFormerNames, Generic[V]):
                 f"the name of the dead-letter topic must have at most {MAX_NAME_CHARACTERS}"
                 f" characters, not {len(dead_letters)}: use a shorter topic or group"
             )
-        if await services.find(dead_letters) is None:
+        if (earlier := await services.find(dead_letters)) is None:
             await services.create_topic(dead_letters)
         elif "." in topic + self.group and not await _works_on(services, topic, self.group):
             await _check_no_namesake(services, topic, self.group)
-        await self._join()
+        await self._join(earlier)
         self._is_open = True
         services.members[self] = None
 
@@ -175,12 +176,17 @@ class Queue(KeepsFormerNames, Generic[V]):
         if is_new and await find_shared(services, self.group) is not None:
             raise InvalidArgument(f"group {self.group!r} is a consumer group: use another name")
 
-    async def _join(self) -> None:
+    async def _join(self, dead_letters: TopicLayout | None = None) -> None:
+        """``dead_letters``: their topic, if an earlier queue of this name may have used it."""
         table, options = self._table, self._options
         lease, _, _ = await joining.join(
             self._services, table, self._layouts, options.start, options.ttl_s
         )
         try:
+            if dead_letters is not None:
+                await take_over_queue_progress(
+                    self._services, table, self.group, self.topic, dead_letters
+                )
             # A consumer that joins again stores its settings only if the topic was dropped since.
             with suppress(ComparisonFailed):
                 key = f"{keys.SETTINGS}{self.topic}"

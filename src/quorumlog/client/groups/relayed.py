@@ -63,6 +63,10 @@ class RelayedMember(Member[Any]):
                 offsets[owned], owned.finished = progress[place.partition]
         await self._store(offsets)
 
+    @property
+    def _skips_finished(self) -> bool:
+        return True
+
     def _ready(self, max_records: int) -> Rebalance | bool | None:
         ready = super()._ready(max_records)
         if self.is_lost:

@@ -25,11 +25,12 @@ from quorumlog.protocol.group_letters import (
     Tally,
     origin_in,
     parse_tally_key,
-    redriven_count,
+    redrive_in,
     tally_in,
 )
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
+from quorumlog.protocol.stuck_records import Stuck, skip_key, stuck_in
 
 _PAGE_KEYS: Final = 1000
 """A page takes some milliseconds. The JSON API does this work in the event loop of a node."""
@@ -49,6 +50,7 @@ class StoredGroup:
         redriven: the offset up to which a queue delivers its dead letters again.
         tallies: the dead letters of a consumer group, by origin topic and dead-letter partition.
         redriven_counts: its redriven records that are not finished.
+        stuck: the records that hold up the owner of each partition.
         owners: the lease of the native member that has each partition.
         generation: the revision of the key that each member writes when it joins.
         deaths: the number of keys for records that are becoming dead letters.
@@ -63,6 +65,7 @@ class StoredGroup:
         self.redriven_counts: Counter[Source] = Counter()
         self.has_letter_topic = False
         self.redrive_keys: list[str] = []
+        self.stuck: dict[Source, list[Stuck]] = {}
         self.owners: dict[Source, int] = {}
         self.progress: dict[Source, PartitionProgress] = {}
         self.settings: set[str] = set()
@@ -74,6 +77,7 @@ class StoredGroup:
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
         self._finished_keys: list[str] = []
+        self._skips: set[Source | None] = set()
         self._notes: list[Source] = []
         """The partitions with a note of a commit of Kafka's protocol."""
         self._placeholders: dict[Source, int] = {}
@@ -120,6 +124,10 @@ class StoredGroup:
             self._finished_keys.append(entry.key)
         elif prefix == keys.SEAT:
             self._add_assignment(entry)
+        elif prefix == keys.STUCK:
+            self._add_stuck(entry)
+        elif prefix == keys.SKIP:
+            self._skips.add(source)
         elif prefix == keys.SETTINGS:
             self.settings.add(rest)
         elif prefix == keys.DEAD:
@@ -137,9 +145,9 @@ class StoredGroup:
         elif prefix == keys.REDRIVEN:
             self.redrive_keys.append(entry.key)
             if origin := origin_in(entry.key):
-                count = redriven_count(entry.value)
-                self.redriven_counts[origin] += count
-                self._progress_of(origin).pending += count
+                redrive = redrive_in(entry.value)
+                self.redriven_counts[origin] += len(redrive.offsets)
+                self._progress_of(origin).add_redrive(redrive)
         elif parsed := parse_tally_key(entry.key):
             topic, dead = parsed
             self.tallies.setdefault(topic, {})[dead] = tally_in(entry.value)
@@ -173,6 +181,12 @@ class StoredGroup:
             if owner and owner.token in self._tokens:
                 self.owners[source] = owner.token
 
+    def _add_stuck(self, entry: Entry[bytes]) -> None:
+        for record in stuck_in(entry.value):
+            source = Source.parse(record.source)
+            if source is not None and self.owners.get(source) == entry.lease:
+                self.stuck.setdefault(source, []).append(record)
+
     def _progress_of(self, source: Source) -> PartitionProgress:
         if source not in self.progress:
             self.progress[source] = PartitionProgress(oldest=_NO_OFFSET)
@@ -189,7 +203,10 @@ class StoredGroup:
         return {place: ids[name] for place, name in owners.items()}
 
     def unfinished_keys(self, source: Source) -> Iterator[str]:
-        """The keys with which a queue knows its unfinished records in a partition."""
+        """The keys with which a queue knows its unfinished records in a partition, and the
+        requests to skip some."""
+        if source in self._skips:
+            yield skip_key(source)
         yield from (f"{keys.PENDING}{source}/{chunk}" for chunk in self._chunks.get(source, ()))
         if source in self.progress and self.progress[source].is_blocked:
             yield f"{keys.BLOCKED}{source}"

@@ -4,24 +4,32 @@ import asyncio
 from collections.abc import Collection, Hashable, Iterable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
 from quorumlog.client.groups.joining import can_join_again
 from quorumlog.client.groups.letters.counting import LetterCounter
 from quorumlog.client.groups.letters.delivering import Redeliveries
+from quorumlog.client.groups.letters.writing import Letter, LetterWriter
 from quorumlog.client.groups.member import Callbacks, Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.skipping import Skips
+from quorumlog.client.groups.stuck import StuckRecords
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import AssignmentLost, QuorumlogError
+from quorumlog.handlers.failures import Skipped
 from quorumlog.handlers.read_ahead import READ_RECORDS
 from quorumlog.handlers.source import CallBack, Runner
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
 
 _LOST_GRACE_S: Final = 1.0
 """Handlers of lost partitions can finish nothing. But one whose transaction has caused the loss
 needs a moment to raise its error."""
 _END_CHECK_S: Final = 0.05
+_REPORT_S: Final = 1.0
 
 
 class GroupSource(TopicSource):
@@ -46,7 +54,10 @@ class GroupSource(TopicSource):
         self._delivered: dict[Hashable, dict[int, asyncio.Future[bool]]] = {}
         self._numbers = count(-(2**62))
         self._redeliveries = Redeliveries(member, self.deliver, partial(self.commit, is_last=False))
-        self._counter: LetterCounter | None = None
+        self._letters: LetterWriter | None = None
+        self._stuck = StuckRecords(member, self)
+        self._skips = Skips(member, self._hurry)
+        self._requested = asyncio.Event()
         self._counting: asyncio.Task[None] | None = None
 
     @property
@@ -54,15 +65,8 @@ class GroupSource(TopicSource):
         return self._member.is_lost
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
-        self._member.begin_work(self, letters=self)
+        self._member.begin_work(self, self._requested.set)
         super().attach(runner, call_back)
-
-    def note_redrive(self) -> None:
-        self._redeliveries.wake()
-
-    async def count_dead_letters(self) -> None:
-        if self._counter is not None:
-            await self._counter.flush()
 
     def _reads(self, topic: str) -> bool:
         return self._member.reads(topic)
@@ -73,9 +77,48 @@ class GroupSource(TopicSource):
         await member.open()
         self.runner.set_paused(member.paused, True)  # for redriven records
         if (topic := self._dead_letter_topic) is not None:
-            self._counter = LetterCounter(member.services, member.table, member.group, topic)
-            self._counting = self.runner.beside_reading(self._counter.count_earlier(member.reads))
+            counter = LetterCounter(member, topic)
+            self._letters = LetterWriter(member, counter)
+            self._counting = self.runner.beside_reading(counter.count_earlier(member.reads))
+        if member.assignment:
+            await self._skips.read()
         self.runner.beside_reading(self._redeliveries.run(self.runner))
+        self.runner.beside_reading(self._follow_requests())
+        self.runner.beside_reading(self._report_at_intervals())
+
+    async def _follow_requests(self) -> None:
+        while await self._requested.wait():
+            self._requested.clear()
+            self._redeliveries.wake()
+            await self._skips.read()
+
+    async def _report_at_intervals(self) -> None:
+        while True:
+            await asyncio.sleep(_REPORT_S)
+            await self._stuck.report()
+            await self._skips.tidy(has_redriven=self._redeliveries.is_busy)
+
+    def _hurry(self, place: TopicPartition, offset: int) -> None:
+        """The next call of this record is to skip it."""
+        self.has_undecodable = True
+        window = self.window.partitions.get(place)
+        for at, record in list(window.unfinished.items()) if window else ():
+            if record.offset == offset:
+                self.runner.hurry(place, at)
+
+    def decoding_error(self, record: Any) -> BaseException | None:
+        if not self._skips.has(record):
+            return super().decoding_error(record)
+        reason = self._stuck.reason_for((record.topic, record.partition), record)
+        return Skipped("skipped by an operator" + (f", after {reason}" if reason else ""))
+
+    def note_failure(
+        self, partition: Hashable, offset: int, error: BaseException, attempts: int, batch_size: int
+    ) -> None:
+        self._stuck.note_failure(partition, offset, error, attempts, batch_size)
+        if self._skips.has(self.window.partitions[partition].unfinished[offset]):
+            # The request came during the call. Its lot is not in the backlog yet.
+            asyncio.get_running_loop().call_soon(self.runner.hurry, partition, offset)
 
     async def wait(self) -> bool:
         while not await self._wait_for_records():
@@ -91,8 +134,6 @@ class GroupSource(TopicSource):
         while isinstance(ready := await member.step(None, READ_RECORDS), Rebalance):
             if ready.kind == "lost":
                 await self.runner.release(ready.partitions, min(self._grace_s, _LOST_GRACE_S))
-                if self._counter is not None:
-                    self._counter.forget()
             if self._rebalancing is None or self._rebalancing.done():
                 member.read_during(ready)
                 self._rebalancing = self.runner.beside_reading(self._rebalance(ready))
@@ -110,6 +151,8 @@ class GroupSource(TopicSource):
             await self._call_back(partial(self._callbacks.call, rebalance))
         if is_revoked and not self._member.commits_automatically:
             await self.commit(is_last=False)
+        if rebalance.kind == "assigned":
+            await self._skips.read()
         await self._member.finish(rebalance)
         if rebalance.kind == "assigned":
             self._redeliveries.wake()
@@ -143,13 +186,8 @@ class GroupSource(TopicSource):
         return result
 
     def describe(self, records: Sequence[Any]) -> str:
-        def is_redriven(record: ConsumedRecord[Any]) -> bool:
-            place = record.topic, record.partition
-            if not self._delivered.get(place):
-                return False
-            return record.offset not in self.window.partitions[place].unfinished
-
-        return super().describe(records) + " (redriven)" * any(map(is_redriven, records))
+        is_redriven = any(each.is_redriven for each in records)
+        return super().describe(records) + " (redriven)" * is_redriven
 
     def finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
         self.window.finish(partition, offsets)
@@ -157,16 +195,38 @@ class GroupSource(TopicSource):
             _resolve([results.pop(each) for each in offsets if each in results], True)
 
     async def dead_letter(
-        self, chunk: RecordChunk, offset: int, error: BaseException, attempts: int
-    ) -> None:
-        counter = cast("LetterCounter", self._counter)
-        await counter.prepare()
-        await counter.note(*await self._append_letter(chunk, offset, error, attempts))
+        self, partition: Any, offset: int, error: BaseException, attempts: int
+    ) -> bool:
+        window = self.window.partitions[partition]
+        record = window.unfinished[offset]
+
+        def is_due() -> bool:
+            is_kept = self.window.partitions.get(partition) is window and not self.is_lost
+            return is_kept and window.unfinished.get(offset) is record
+
+        if self._letters is None:  # an operator has skipped it
+            _log.warning("record_skipped", group=self.group, input=self.describe([record]))
+            self.finish(partition, [offset])
+            await self.commit(is_last=False)
+        else:
+            append = self._appender(partition, offset, error, attempts)
+            finish = partial(self.finish, partition, [offset])
+            letter = Letter(TopicPartition(*partition), append, is_due, finish)
+            await self._letters.write(letter)
+            if not letter.is_finished:
+                return False
+        await self._skips.note_finished(record)
+        return True
 
     async def commit(self, *, is_last: bool) -> None:
         try:
             if not self.is_lost:
+                await self._member.end_outdated()
                 await self._member.commit()
+                if self._letters is not None:
+                    await self._letters.rest()
+                if is_last:
+                    await self._stuck.report(is_last=True)
         except AssignmentLost:
             pass  # the next owner repeats the records
         except QuorumlogError as error:

@@ -243,6 +243,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._services = services
         self._options = options
         self._batch_bytes = options.batch_bytes
+        self._limit_bytes: int | None = None
+        """Of a dead letter, to which the limit of the nodes does not apply."""
         self._throttle_timer: asyncio.TimerHandle | None = None
         self._layout: TopicLayout | None = None
         self._is_confirmed = False
@@ -882,7 +884,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         partition = argument(partition)
         encode = partial(encode_fields, content, key, headers, timestamp=timestamp)
         with self._buffer.place() as place:
-            record = await encode_within_limit(routes, self.topic, encode)
+            if self._limit_bytes is None:
+                record = await encode_within_limit(routes, self.topic, encode)
+            else:
+                record = encode(self._limit_bytes)
             await self._prepare(partition, has_key=key is not None)
             if timestamp is not None:
                 routes.warn_of_event_times(self.topic)

@@ -1,4 +1,4 @@
-"""Describes, changes and deletes groups, and lists and redrives dead letters."""
+"""Describes, changes and deletes groups, skips records, and lists and takes dead letters."""
 
 from contextlib import aclosing
 from typing import Final
@@ -49,6 +49,10 @@ _SOURCE: Final = optional(
     "source", TEXT, "For a consumer group: the `dead_letter_source` or `next_source` of `from`."
 )
 _COUNT: Final = optional("count", integer(1), "Only this number of the oldest. Default: all.")
+_PARTITION: Final = required("partition", PARTITION_NUMBER, "The partition of the record.")
+_OFFSET: Final = required("offset", integer(0), "The offset of the record.")
+_ONE_PARTITION: Final = optional("partition", PARTITION_NUMBER, "The partition of `offset`.")
+_ONE_OFFSET: Final = optional("offset", integer(0), "Only the record at this offset of the topic.")
 
 _DEAD_LETTER: Final = extended(
     RECORD,
@@ -166,11 +170,47 @@ async def list_dead_letters(call: Call) -> object:
     "POST",
     f"{_PATH}/redrive",
     _GROUP,
-    members=[TOPIC, _COUNT],
+    members=[TOPIC, _COUNT, _ONE_PARTITION, _ONE_OFFSET],
     needs=["Tables/Get", "Tables/List", "Tables/Write"],
     returns=object_of("Redriven", group=STRING, topic=STRING, redriven=INTEGER),
 )
 async def redrive(call: Call) -> object:
     """Deliver the dead letters of a group or queue again. Other groups do not get them."""
-    redriven = await call.client.group(call[_GROUP]).redrive(call[TOPIC], call[_COUNT])
+    redriven = await call.client.group(call[_GROUP]).redrive(
+        call[TOPIC], call[_COUNT], partition=call[_ONE_PARTITION], offset=call[_ONE_OFFSET]
+    )
     return {"group": call[_GROUP], "topic": call[TOPIC], "redriven": redriven}
+
+
+@route(
+    "POST",
+    f"{_PATH}/discard",
+    _GROUP,
+    members=[TOPIC, _COUNT, _ONE_PARTITION, _ONE_OFFSET],
+    needs=["Tables/Get", "Tables/List", "Tables/Write"],
+    returns=object_of("Discarded", group=STRING, topic=STRING, discarded=INTEGER),
+)
+async def discard_dead_letters(call: Call) -> object:
+    """Give up the dead letters of a group or queue, so that no redrive delivers them."""
+    discarded = await call.client.group(call[_GROUP]).discard_dead_letters(
+        call[TOPIC], call[_COUNT], partition=call[_ONE_PARTITION], offset=call[_ONE_OFFSET]
+    )
+    return {"group": call[_GROUP], "topic": call[TOPIC], "discarded": discarded}
+
+
+@route(
+    "POST",
+    f"{_PATH}/skip",
+    _GROUP,
+    members=[TOPIC, _PARTITION, _OFFSET],
+    needs=["Tables/Get", "Tables/List", "Tables/Write"],
+    returns=object_of(
+        "Skipped", group=STRING, topic=STRING, partition=INTEGER, offset=INTEGER, is_skipped=BOOLEAN
+    ),
+)
+async def skip_record(call: Call) -> object:
+    """Give up one unfinished record of a group or queue. It becomes a dead letter."""
+    topic, partition, offset = call[TOPIC], call[_PARTITION], call[_OFFSET]
+    is_skipped = await call.client.group(call[_GROUP]).skip(topic, partition, offset)
+    place = {"topic": topic, "partition": partition, "offset": offset}
+    return {"group": call[_GROUP], **place, "is_skipped": is_skipped}

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 from quorumlog.metadata.state import MetadataState
 from quorumlog.node.metrics import families as f
 from quorumlog.partition.machine import PartitionMachine
+from quorumlog.protocol.names import group_of_checkpoint
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Labels, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -88,7 +89,11 @@ class CheckpointLagMetrics:
     async def _measure(
         self, group: RaftGroupId, topic: str, machine: PartitionMachine
     ) -> list[_Lag]:
-        offsets = machine.client_state.checkpoints_of_clients
+        offsets = {
+            name: offset
+            for name, offset in machine.client_state.checkpoints_of_clients.items()
+            if group_of_checkpoint(name) is None  # nobody reads on from those
+        }
         positions = [(group, offset) for offset in offsets.values()]
         backlogs = await backlogs_here(self._host, positions)
         lags = []

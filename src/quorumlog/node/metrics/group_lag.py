@@ -97,6 +97,9 @@ class _Lag:
         if not self.is_queue:
             self.deleted += progress.deleted(backlog.deleted_from(progress.position))
 
+    def add_redriven(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
+        self.seconds = max(self.seconds, backlog.age_ms / 1000)
+
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""
         self.dead_letters = unread
@@ -255,20 +258,28 @@ class GroupLagMetrics:
                 lag,
                 _Lag.add_partition,
             )
+            redriven = partition_progress.redriven
+            if redriven is not None and (position := self._position_in(*redriven)) is not None:
+                yield _Question(position, position, partition_progress, lag, _Lag.add_redriven)
         name = dead_letter_topic(topic.name, lag.group)
         if lag.is_queue and not is_redriven and self._metadata.has_topic(name):
             dead = self._metadata.topic(name)
             partition_progress = _progress_in(progress, dead, 0)
-            position = dead.partitions[0].group, partition_progress.end or 0
-            yield _Question(position, position, partition_progress, lag, _Lag.add_dead_letters)
+            first = dead.partitions[0].group, partition_progress.end or 0
+            yield _Question(first, first, partition_progress, lag, _Lag.add_dead_letters)
         for source, tally in progress.tallies.get(topic.name, {}).items():
-            if not tally.letters or not self._metadata.has_topic(source.topic):
-                continue
-            partitions = self._metadata.topic(source.topic).partitions
-            if partitions[0].group == source.number and source.partition < len(partitions):
-                position = partitions[source.partition].group, tally.start
+            if tally.letters and (position := self._position_in(source, tally.start)) is not None:
                 add = partial(_Lag.add_tally, tally=tally)
                 yield _Question(position, position, PartitionProgress(), lag, add)
+
+    def _position_in(self, source: Source, offset: int) -> Position | None:
+        """None if the partition was deleted."""
+        if not self._metadata.has_topic(source.topic):
+            return None
+        partitions = self._metadata.topic(source.topic).partitions
+        if partitions[0].group != source.number or source.partition >= len(partitions):
+            return None
+        return partitions[source.partition].group, offset
 
     async def _backlogs(self, questions: Sequence[_Question]) -> dict[Position, Backlog]:
         """Ask all leaders at the same time. Positions without a response are missing."""

@@ -2,16 +2,18 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from quorumlog.client.groups.jobs import original
-from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, GroupServices, sources_of
+from quorumlog.client.groups.joining import sources_of
+from quorumlog.client.groups.letters.keeping import kept_starts
 from quorumlog.client.groups.letters.reading import is_of_group, records_in
+from quorumlog.client.groups.member import Member
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routing.routes import TopicLayout
-from quorumlog.coordination.table import AsyncTable
+from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed, InvariantViolation, PermissionDenied, QuorumlogError
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
@@ -29,67 +31,70 @@ from quorumlog.runtime.logger import get_logger
 _log = get_logger(__name__)
 
 _MAX_UNCOUNTED: Final = 10_000
-"""The offsets that a member keeps in memory before it adds them to the tallies."""
+"""The records that a member searches before it adds their dead letters to the tallies."""
 
 
 class LetterCounter:
     """The counter of one call of ``work``, whose dead letters go to ``topic``."""
 
-    def __init__(
-        self, services: GroupServices, table: AsyncTable[bytes], group: str, topic: str
-    ) -> None:
-        self._services = services
-        self._table = table
-        self._group = group
+    def __init__(self, member: Member[Any], topic: str) -> None:
+        self._member = member
+        self._services = member.services
+        self._table = member.table
+        self._group = member.group
         self._topic = topic
         self._layout: TopicLayout | None = None
         self._ends: list[int] = []
         """Of the partitions of the topic, before this member's first dead letter."""
-        self._uncounted: list[tuple[str, int]] = []
-        """The key of the tally and the offset of each dead letter since the last flush."""
         self._registering = asyncio.Lock()
-        self._flushing = asyncio.Lock()
 
-    async def prepare(self) -> None:
-        """Call this before each dead letter, so that no error follows its append."""
-        await self._register()
-        if len(self._uncounted) >= _MAX_UNCOUNTED:
-            await self.flush()
-
-    async def note(self, origin_topic: str, stored: RecordMetadata) -> None:
-        """Count a dead letter at the next flush."""
-        layout = await self._register()
+    async def place_of(self, origin_topic: str, stored: RecordMetadata) -> tuple[str, int]:
+        """The key of the tally and the offset of a new dead letter, for :meth:`add_to`."""
+        layout = await self.register()
         offset = stored.offset
         if offset is None:  # the leader has forgotten it, so the newest one stands for it
             offset = await self._services.fetches.end(self._topic, stored.partition, layout.id) - 1
         dead = Source(self._topic, first_group_of(layout.id), stored.partition)
-        self._uncounted.append((tally_key(origin_topic, dead), offset))
+        return tally_key(origin_topic, dead), offset
 
-    async def flush(self) -> None:
-        """Call this before a commit: then each dead letter of a committed record is counted."""
-        async with self._flushing:
-            letters = self._uncounted[:]
-            await self._add(letters)
-            del self._uncounted[: len(letters)]
+    async def add_to(
+        self, transaction: AsyncTransaction[bytes], letters: Iterable[tuple[str, int]]
+    ) -> None:
+        """Let ``transaction`` count dead letters. It fails if one of their tallies changes."""
+        by_tally = _by_tally(letters)
+        entries = await self._table.get_many(by_tally)
+        for key, offsets in by_tally.items():
+            entry = entries.get(key)
+            tally = tally_in(entry.value if entry else None)
+            # A redrive may have taken some of them already.
+            count = tally.letters + sum(offset >= tally.start for offset in offsets)
+            tally = tally._replace(end=max(tally.end, max(offsets) + 1), letters=count)
+            transaction.if_revision(key, entry.revision if entry else 0)
+            transaction.put(key, keys.encode(tally))
 
-    def forget(self) -> None:
-        """The member has lost its partitions, whose next owners repeat and count the records."""
-        if not self._flushing.locked():
-            self._uncounted.clear()
-
-    async def _register(self) -> TopicLayout:
+    async def register(self) -> TopicLayout:
         """Name the topic in the group's table: once, and when it was created again."""
         async with self._registering:
             present_id = self._services.readers.routes.topic_id(self._topic)
             if self._layout is None or is_newer(present_id, self._layout.id):
                 layout = await self._services.layout(self._topic)
                 await self._find_ends(layout)
-                key = self._key(layout)
-                value = keys.encode(LetterTopic(self._ends, []))
-                with suppress(ComparisonFailed):
-                    await self._table.transaction().if_absent(key).put(key, value).commit()
+                if any(self._ends):
+                    await self._take_over(layout)
+                await self._put_first(self._key(layout), LetterTopic(self._ends, []))
                 self._layout = layout
             return self._layout
+
+    async def _take_over(self, layout: TopicLayout) -> None:
+        """Begin after the dead letters that a deleted group with this name has finished."""
+        topics = list(self._member.layouts)
+        starts = await kept_starts(self._services, self._group, topics, self._topic, layout)
+        for (topic, dead), start in starts.items():
+            await self._put_first(tally_key(topic, dead), Tally(start, start, 0, []))
+
+    async def _put_first(self, key: str, value: NamedTuple) -> None:
+        with suppress(ComparisonFailed):
+            await self._table.transaction().if_absent(key).put(key, keys.encode(value)).commit()
 
     def _key(self, layout: TopicLayout) -> str:
         return f"{keys.LETTER_TOPIC}{Source(self._topic, first_group_of(layout.id), 0)}"
@@ -113,7 +118,7 @@ class LetterCounter:
         """Count the dead letters that their writers have not: members of releases before 0.7, and
         of a deleted group with this name. ``reads`` selects the origin topics."""
         try:
-            layout = await self._register()
+            layout = await self.register()
             while any(self._ends) and await self._search(layout, reads):
                 pass
         except (ComparisonFailed, PermissionDenied):
@@ -155,26 +160,18 @@ class LetterCounter:
         await self._add(letters)
         return True
 
-    async def _add(self, letters: Sequence[tuple[str, int]]) -> None:
-        offsets = defaultdict(list)
-        for key, offset in letters:
-            offsets[key].append(offset)
-        items = list(offsets.items())
-        for first in range(0, len(items), PARTITIONS_PER_WRITE):
-            await self._add_together(dict(items[first : first + PARTITIONS_PER_WRITE]))
+    async def _add(self, letters: Iterable[tuple[str, int]]) -> None:
+        for key, offsets in _by_tally(letters).items():
+            while True:
+                transaction = self._table.transaction()
+                await self.add_to(transaction, ((key, each) for each in offsets))
+                with suppress(ComparisonFailed):  # another member or a redrive was faster
+                    await transaction.commit()
+                    break
 
-    async def _add_together(self, letters: Mapping[str, Sequence[int]]) -> None:
-        while True:
-            entries = await self._table.get_many(letters)
-            transaction = self._table.transaction()
-            for key, offsets in letters.items():
-                entry = entries.get(key)
-                tally = tally_in(entry.value if entry else None)
-                # A redrive may have taken some of them already.
-                count = tally.letters + sum(offset >= tally.start for offset in offsets)
-                tally = tally._replace(end=max(tally.end, max(offsets) + 1), letters=count)
-                transaction.if_revision(key, entry.revision if entry else 0)
-                transaction.put(key, keys.encode(tally))
-            with suppress(ComparisonFailed):  # another member or a redrive was faster
-                await transaction.commit()
-                return
+
+def _by_tally(letters: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
+    offsets = defaultdict(list)
+    for key, offset in letters:
+        offsets[key].append(offset)
+    return offsets

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
-from quorumlog.client.groups.letters.reading import is_of_group, records_in
+from quorumlog.client.groups.letters.reading import is_of_group, is_repeated, records_in
 from quorumlog.client.groups.member import Member, Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
@@ -85,7 +85,7 @@ class Redeliveries:
 
     async def is_done(self) -> bool:
         """Whether nothing is left for this member, also in partitions that it may still get."""
-        if self._is_busy():
+        if self.is_busy:
             return False
         member = self._member
         numbers = {first_group_of(layout.id) for layout in member.layouts.values()}
@@ -98,7 +98,7 @@ class Redeliveries:
             if not can_join_again(error):
                 raise
             return False
-        if member.id is None or self._is_busy():
+        if member.id is None or self.is_busy:
             return False
         # Another owner may be iterating, and so never deliver them.
         unserved = (None, member.id)
@@ -106,7 +106,8 @@ class Redeliveries:
             stored.redriven_counts[at] and stored.member_of(at) in unserved for at in others
         )
 
-    def _is_busy(self) -> bool:
+    @property
+    def is_busy(self) -> bool:
         return self._woken.is_set() or self._is_searching or bool(self._running)
 
     def _owned(self, origin: Source) -> Owned | None:
@@ -199,6 +200,9 @@ class Redeliveries:
         record = original(letter)._replace(partition=owned.place.partition)
         if not is_of_group(letter, self._member.group) or record.topic != owned.place.topic:
             return  # its topic has lost records, and has given the offset to another
+        await self._member.end_outdated()
+        if is_repeated(owned.source, owned.repeats, progress.redrive.dead, letter):
+            return progress.skip([letter.offset])
         noted = keys.number_of(letter.headers.get(ORIGIN_VERSION))
         known = -1 if noted is None else noted
         version: int | None = known

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.group_letters import Redrive
+from quorumlog.protocol.group_letters import redrive_in
 
 
 class Progress:
@@ -20,7 +20,7 @@ class Progress:
     def __init__(self, key: str, value: bytes) -> None:
         self.key = key
         self.stored: bytes | None = value
-        self.redrive = keys.decode(Redrive, value) or Redrive("", 0, 0, [])
+        self.redrive = redrive_in(value)
         self.undelivered = set(self.redrive.offsets)
         self.deliveries: dict[int, asyncio.Future[bool]] = {}
 
@@ -32,7 +32,7 @@ class Progress:
         self.deliveries[offset] = delivery
 
     def skip(self, offsets: Iterable[int]) -> None:
-        """These dead letters, or their events, are deleted."""
+        """These dead letters have ended, or they or their events are deleted."""
         self.undelivered -= set(offsets)
 
     def value(self) -> bytes | None:

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Container, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
@@ -15,13 +15,77 @@ from quorumlog.errors import OffsetOutOfRange
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source
-from quorumlog.protocol.group_letters import Tally, tally_in, tally_key
+from quorumlog.protocol.group_letters import (
+    OpenRound,
+    Repeats,
+    Stamp,
+    Tally,
+    repeats_in,
+    tally_in,
+    tally_key,
+)
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.runtime.pacer import Pacer
 
 FETCH_BYTES: Final = 256 * 1024
 MAX_COPY_DISTANCE: Final = 100_000
 """A second dead letter of a record is recognized within this number of dead letters."""
+
+
+class LetterRules(NamedTuple):
+    """What decides, apart from the tallies, which dead letters of an origin topic count.
+
+    Attributes:
+        members: the tokens of the members, which were read before ``rounds``.
+        rounds: by the name of the writer.
+        repeats: by origin partition.
+    """
+
+    members: Container[int | None]
+    rounds: Mapping[str, OpenRound]
+    repeats: Mapping[int, tuple[Source, Repeats]]
+
+    @classmethod
+    async def read(cls, table: AsyncTable[bytes], topic: str) -> "LetterRules":
+        """They hold for the dead letters that were appended before this call."""
+        members = {each.lease for each in await table.list(keys.MEMBER)}
+        rounds, repeats = {}, {}
+        for entry in await table.list(keys.LETTER_ROUND):
+            if (open_round := keys.decode(OpenRound, entry.value)) is not None:
+                rounds[entry.key.removeprefix(keys.LETTER_ROUND)] = open_round
+        entries = await table.list(f"{keys.REPEATED}{topic}/")
+        for entry in sorted(entries, key=lambda each: each.revision):
+            if (origin := Source.parse(entry.key.removeprefix(keys.REPEATED))) is not None:
+                repeats[origin.partition] = origin, repeats_in(entry.value)
+        return cls(members, rounds, repeats)
+
+    def counts(self, dead: Source, letter: ConsumedRecord, group: str, topic: str) -> bool:
+        if not is_of_group(letter, group) or self._open_round(letter) is not None:
+            return False
+        record = original(letter)
+        if record.topic != topic:
+            return False
+        repeated = self.repeats.get(record.partition)
+        return repeated is None or not is_repeated(*repeated, dead, letter)
+
+    def may_count_later(self, letter: ConsumedRecord) -> bool:
+        """Whether its commit may be on its way."""
+        open_round = self._open_round(letter)
+        return open_round is not None and open_round.member in self.members
+
+    def _open_round(self, letter: ConsumedRecord) -> OpenRound | None:
+        stamp = Stamp.parse(letter.headers.get(headers.COMMIT)) if self.rounds else None
+        if stamp is None or (open_round := self.rounds.get(stamp.writer)) is None:
+            return None
+        return open_round if stamp.round >= open_round.round else None
+
+
+def is_repeated(origin: Source, repeats: Repeats, dead: Source, letter: ConsumedRecord) -> bool:
+    """Whether the group has gone back to the record of ``letter`` since it gave that up."""
+    stamp = Stamp.parse(letter.headers.get(headers.COMMIT))
+    if stamp is not None and stamp.number != origin.number:
+        return False  # it is from an earlier topic with this name
+    return repeats.covers(dead, letter.offset, original(letter).offset)
 
 
 class LetterRange(NamedTuple):
@@ -31,10 +95,13 @@ class LetterRange(NamedTuple):
     topic_id: TopicId
     offsets: range
     tally: Tally
+    log_start: int
+    rules: LetterRules
 
 
 class SeenRecords:
-    """The origins of the latest dead letters. A crash before a commit stores a record twice."""
+    """The origins of the latest dead letters. A record that has failed again after a reset, or
+    after a crash of an earlier release, has two."""
 
     def __init__(self) -> None:
         self._origins: OrderedDict[tuple[int, int, int], None] = OrderedDict()
@@ -61,10 +128,12 @@ async def find_ranges(
         if first is None or layout is None or first_group_of(layout.id) != first.number:
             continue
         ends = await services.fetches.list_all(first.topic, layout, "latest")
+        rules = await LetterRules.read(table, topic)
         for dead in sources_of(first.topic, layout):
             tally, found = tally_in(tallies.get(tally_key(topic, dead))), ends[dead.partition]
-            offsets = range(max(tally.start, found.log_start_offset), found.offset)
-            ranges.append(LetterRange(dead, layout.id, offsets, tally))
+            log_start = found.log_start_offset
+            offsets = range(max(tally.start, log_start), found.offset)
+            ranges.append(LetterRange(dead, layout.id, offsets, tally, log_start, rules))
     return ranges
 
 
@@ -97,17 +166,24 @@ async def records_in(
             index = bisect_left(offsets, batch.next_offset)
 
 
+class OpenLetter(Exception):
+    """The dead letter at ``offset`` may still be committed, so a redrive must not pass it."""
+
+    def __init__(self, offset: int) -> None:
+        self.offset = offset
+
+
 async def letters_in(
-    services: GroupServices, found: LetterRange, group: str, topic: str
+    services: GroupServices, found: LetterRange, group: str, topic: str, *, is_taking: bool = False
 ) -> AsyncGenerator[DeadLetter, None]:
-    """The dead letters of ``group`` from the origin ``topic``."""
-    copies = set(found.tally.copies)
+    """The dead letters of ``group`` from the origin ``topic``. ``is_taking`` raises OpenLetter."""
+    copies, rules = set(found.tally.copies), found.rules
     async with aclosing(records_in(services, found.dead, found.topic_id, found.offsets)) as records:
         async for record in records:
-            if record.offset not in copies and is_of_group(record, group):
-                letter = letter_of(record)
-                if letter.record.topic == topic:
-                    yield letter
+            if record.offset not in copies and rules.counts(found.dead, record, group, topic):
+                yield letter_of(record)
+            elif is_taking and rules.may_count_later(record):
+                raise OpenLetter(record.offset)
 
 
 def is_of_group(record: ConsumedRecord, group: str) -> bool:

@@ -1,29 +1,38 @@
 """An operator's redrive: hands the offsets of dead letters to the owners of their partitions.
+Discarding dead letters is the same, but hands them to nobody.
 
 It works in *steps*. Each is one transaction, which stores some offsets and moves the start of their
 tally past them. So an interrupted redrive loses and repeats nothing.
 """
 
+import sys
 from collections import defaultdict
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, GroupServices, sources_of
+from quorumlog.client.groups.joining import (
+    PARTITIONS_PER_WRITE,
+    GroupServices,
+    sources_of,
+    wake_members,
+)
 from quorumlog.client.groups.letters.reading import (
     MAX_COPY_DISTANCE,
     LetterRange,
+    OpenLetter,
     SeenRecords,
     find_ranges,
     letters_in,
 )
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import ComparisonFailed
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import ComparisonFailed, InvalidArgument
 from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.group_keys import Member, Source
+from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import (
-    WAKE,
+    MAX_COPIES,
     Redrive,
     Tally,
     origin_in,
@@ -39,8 +48,6 @@ MAX_KEYS: Final = 20_000
 _STEP_LETTERS: Final = 10_000
 _OFFSETS_PER_KEY: Final = 200
 """A commit writes the rest of a key again, and a handler may commit each record."""
-_MAX_COPIES: Final = 10_000
-_WAKE_TTL_S: Final = 1.0
 
 
 class _Overtaken(Exception):
@@ -58,28 +65,90 @@ class _Step:
 
 
 class Redriver:
-    """One call of ``redrive``, for the origin ``topic``."""
+    """One call of ``redrive``, or with ``discards`` of ``discard_dead_letters``, for the origin
+    ``topic``."""
 
     def __init__(
-        self, services: GroupServices, table: AsyncTable[bytes], group: str, topic: str
+        self,
+        services: GroupServices,
+        table: AsyncTable[bytes],
+        group: str,
+        topic: str,
+        *,
+        discards: bool = False,
     ) -> None:
         self._services = services
         self._table = table
         self._group = group
         self._topic = topic
+        self._discards = discards
         self._origins: list[Source] = []
         self._limit = self._redriven = self._passed = self._keys = 0
 
-    async def run(self, count: int | None) -> int:
-        """Redrive up to ``count`` dead letters, and return their number."""
+    async def take_one(self, partition: int, offset: int) -> int:
+        """Take the dead letter of one record, and return 1, or 0 if it has none."""
         self._origins = sources_of(self._topic, await self._services.layout(self._topic))
-        stored = await StoredGroup.read(self._table)
-        origins = set(self._origins)
-        unfinished = sum(stored.redriven_counts[each] for each in self._origins)
-        self._limit = min(MAX_REDRIVEN - unfinished, MAX_REDRIVEN if count is None else count)
-        self._keys = sum(origin_in(key) in origins for key in stored.redrive_keys)
-        if unfinished:
-            await self._wake_members()  # the last redrive may have ended before it did
+        while True:
+            transaction = self._table.transaction()
+            chosen: list[tuple[Source, int]] = []
+            for found in await find_ranges(self._services, self._table, self._topic):
+                offsets = await self._offsets_of(found, partition, offset)
+                if offsets and await self._exclude(transaction, found, offsets):
+                    chosen.append((found.dead, offsets[0]))
+            if not chosen:
+                return 0
+            if not self._discards:
+                dead, letter_offset = chosen[0]
+                revision = (await self._table.list(keys.GENERATION, limit=1)).revision
+                name = redrive_key(self._origin_of(partition), revision, 0)
+                transaction.if_absent(name).put(name, keys.encode(Redrive(*dead, [letter_offset])))
+            with suppress(ComparisonFailed):
+                await transaction.commit()
+                break
+        await self._wake_members()
+        return 1
+
+    async def _offsets_of(self, found: LetterRange, partition: int, offset: int) -> list[int]:
+        async with aclosing(letters_in(self._services, found, self._group, self._topic)) as letters:
+            wanted = partition, offset
+            return [
+                it.offset
+                async for it in letters
+                if (it.record.partition, it.record.offset) == wanted
+            ]
+
+    async def _exclude(
+        self, transaction: AsyncTransaction[bytes], found: LetterRange, offsets: list[int]
+    ) -> bool:
+        """Returns False if another call has taken them meanwhile."""
+        key = tally_key(self._topic, found.dead)
+        entry = await self._table.get(key)
+        tally = tally_in(entry.value if entry else None)
+        if offsets[0] < tally.start or offsets[0] in tally.copies:
+            return False
+        start, copies = max(tally.start, found.log_start), {*tally.copies, *offsets}
+        while start in copies:
+            start += 1
+        kept = sorted(each for each in copies if each > start)
+        if len(kept) > MAX_COPIES:
+            raise InvalidArgument(
+                f"group {self._group!r} has taken {MAX_COPIES} dead letters out of their order, "
+                "which is the limit: first redrive or discard the oldest ones"
+            )
+        after = Tally(start, tally.end, max(tally.letters - len(offsets), 0), kept)
+        transaction.if_revision(key, entry.revision if entry else 0).put(key, keys.encode(after))
+        return True
+
+    def _origin_of(self, partition: int) -> Source:
+        """A topic that was created again may have fewer partitions."""
+        return self._origins[partition % len(self._origins)]
+
+    async def run(self, count: int | None) -> int:
+        """Take up to ``count`` dead letters, and return their number."""
+        self._origins = sources_of(self._topic, await self._services.layout(self._topic))
+        self._limit = sys.maxsize if count is None else count
+        if not self._discards:
+            await self._apply_limits()
         while self._redriven < self._limit:
             with suppress(_Overtaken):
                 seen = SeenRecords()
@@ -89,13 +158,23 @@ class Redriver:
                 break
         return self._redriven
 
+    async def _apply_limits(self) -> None:
+        stored = await StoredGroup.read(self._table)
+        origins = set(self._origins)
+        unfinished = sum(stored.redriven_counts[each] for each in self._origins)
+        self._limit = min(MAX_REDRIVEN - unfinished, self._limit)
+        self._keys = sum(origin_in(key) in origins for key in stored.redrive_keys)
+        if unfinished:
+            await self._wake_members()  # the last redrive may have ended before it did
+
     async def _redrive(self, found: LetterRange, seen: SeenRecords) -> None:
         """Beyond the limit, this only looks for copies of the records that it has redriven."""
         step, end = _Step(found.tally.start), found.offsets.stop
-        async with aclosing(letters_in(self._services, found, self._group, self._topic)) as letters:
+        letters = letters_in(self._services, found, self._group, self._topic, is_taking=True)
+        try:
             async for record, _, _, offset in letters:
                 if record in seen:
-                    if offset > end and len(step.copies) < _MAX_COPIES:
+                    if offset > end and len(step.copies) < MAX_COPIES:
                         step.copies.append(offset)
                     continue
                 if self._redriven + step.count == self._limit or self._keys >= MAX_KEYS:
@@ -108,9 +187,12 @@ class Redriver:
                     await self._commit(found, step, offset)
                     step = _Step(offset)
                 seen.add(record)
-                # A topic that was created again may have fewer partitions.
-                step.offsets[self._origins[record.partition % len(self._origins)]].append(offset)
+                step.offsets[self._origin_of(record.partition)].append(offset)
                 step.count += 1
+        except OpenLetter as open_letter:
+            end = min(end, open_letter.offset)
+        finally:
+            await letters.aclose()
         await self._commit(found, step, end)
 
     async def _commit(self, found: LetterRange, step: _Step, end: int) -> None:
@@ -120,12 +202,14 @@ class Redriver:
             (origin, Redrive(*found.dead, offsets[first : first + _OFFSETS_PER_KEY]))
             for origin, offsets in step.offsets.items()
             for first in range(0, len(offsets), _OFFSETS_PER_KEY)
+            if not self._discards
         ]
+        taken = {each for offsets in step.offsets.values() for each in offsets}
         while True:
             listing = await self._table.list(key, limit=1)  # which has the table's revision
             entry = next((each for each in listing if each.key == key), None)
             tally = tally_in(entry.value if entry else None)
-            if tally.start != step.start:
+            if tally.start != step.start or not taken.isdisjoint(tally.copies):
                 raise _Overtaken
             transaction = self._table.transaction().if_revision(key, entry.revision if entry else 0)
             transaction.put(key, keys.encode(_after(tally, step, end)))
@@ -141,18 +225,12 @@ class Redriver:
             await self._wake_members()
 
     async def _wake_members(self) -> None:
-        """Members watch only their seats. Those that join later look for redrives themselves."""
-        members = [keys.decode(Member, each.value) for each in await self._table.list(keys.MEMBER)]
-        seats = sorted({each.seat for each in members if each and self._topic in each.topics})
-        for first in range(0, len(seats), PARTITIONS_PER_WRITE):
-            transaction = self._table.transaction()
-            for seat in seats[first : first + PARTITIONS_PER_WRITE]:
-                transaction.put(f"{keys.SEAT}{seat}/{WAKE}", b"", ttl_s=_WAKE_TTL_S)
-            await transaction.commit()
+        if not self._discards:
+            await wake_members(self._table, self._topic)
 
 
 def _after(tally: Tally, step: _Step, end: int) -> Tally:
     copies = sorted(each for each in {*tally.copies, *step.copies} if each >= end)
     # The step may have dead letters that nobody has counted, which must not hide the others.
     letters = max(tally.letters - step.count, 1) if tally.end > end else 0
-    return Tally(end, tally.end, letters, copies[:_MAX_COPIES])
+    return Tally(end, tally.end, letters, copies[:MAX_COPIES])
