@@ -9,6 +9,7 @@ Executors, threads and sockets raise an error.
 import asyncio
 import heapq
 import random
+import sys
 import traceback
 import warnings
 from asyncio import events
@@ -337,6 +338,8 @@ class SimLoop(asyncio.BaseEventLoop):
         pending: list[Any] = [task for task in asyncio.all_tasks(self) if not task.done()]
         outer = events._get_running_loop()
         events._set_running_loop(_EndedLoop())
+        # What an asynchronous generator awaits is not closed with its task, but freed here.
+        hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
         for task in sorted(pending, key=lambda each: each.number):
             task._log_destroy_pending = False
             # A finally block may await, use objects that no longer work, or create a coroutine that
@@ -346,6 +349,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     task.get_coro().close()
                 except BaseException as error:
                     _free_frames(error)
+        sys.unraisablehook = hook
         events._set_running_loop(outer)
         self._ready.clear()
         self._timers.clear()
