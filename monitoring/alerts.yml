@@ -333,7 +333,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Group or queue {{ $labels.group }} has dead letters of {{ $labels.topic }}."
-          description: "See `quorumlog dead-letters`, and redrive or delete them."
+          description: "See `quorumlog dead-letters`, and redrive or discard them."
 
       - alert: QuorumlogQueueBlocked
         expr: max by (job, group, topic) (quorumlog_queue_blocked_partitions) > 0

@@ -1,7 +1,11 @@
 """Resetting a group and redriving dead letters, and both with only a keyboard."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from playwright.sync_api import expect
+
+from quorumlog import RetryLater
 
 
 @pytest.fixture
@@ -91,6 +95,24 @@ def test_a_consumer_group_shows_and_redrives_its_dead_letters(console, client):
     expect(console.text("The group delivers 2 records again")).to_be_visible()
     console.open("groups/tracker")
     expect(console.figure("Redriven, unfinished")).to_have_text("2")
+
+
+def test_a_stuck_record_is_named_with_its_reason(console, client):
+    def postpone(record):
+        raise RetryLater("<b>the printer</b> is down", 3600)
+
+    client.create_topic("labels")
+    client.append_at("labels", 0, 0, [b"label"])
+    with client.consumer("labels", group="printer") as consumer, ThreadPoolExecutor() as pool:
+        consumer.open()
+        pool.submit(consumer.work, postpone)
+        try:
+            console.open("groups/printer")
+            notice = console.text("Record 0 of labels/0 is unfinished")
+            expect(notice).to_contain_text("<b>the printer</b> is down", timeout=30_000)
+            assert console.accessibility_violations() == []
+        finally:
+            consumer.stop()
 
 
 def test_a_redrive_delivers_the_confirmed_number_of_dead_letters(console, client, name):

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -14,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from cli.runner import Outcome
-from quorumlog import Client, deliver_after
+from quorumlog import Client, RetryLater, deliver_after
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
 from quorumlog.client.defaults import DEFAULT_TTL_S
@@ -284,6 +285,37 @@ def test_describe_names_a_blocked_partition(cli: Cli, client: Client) -> None:
     table.put(table.list("position/")[0].key.replace("position/", "blocked/"), b"")
     assert "full/0 is blocked" in cli("queue describe stuck").out
     assert json.loads(cli("queue describe stuck --json").out)["partitions"][0]["is_blocked"]
+
+
+def test_a_stuck_record_is_described_skipped_redriven_and_discarded(cli: Cli, client: Client):
+    def handle(record):
+        raise RetryLater("\x1b[2J is down", 3600)
+
+    fill(client, "held", [b"1", b"2"])
+    place, group = "holding --topic held --partition 0 --offset", client.group("holding")
+    with client.consumer("held", group="holding") as consumer:
+        consumer.open()
+        options = {"dead_letter_topic": "held-bad", "concurrency": 2}
+        working = threading.Thread(target=consumer.work, args=[handle], kwargs=options)
+        working.start()
+        try:
+            wait_for("both", lambda: len(group.describe().partitions[0].stuck) == 2)
+            shown = cli("group describe holding").out
+            assert "held/0@0 is unfinished after" in shown
+            assert "s: RetryLater: \\x1b[2J is down\n" in shown
+            assert f"run `quorumlog group skip {place} 0`" in shown
+            [partition] = json.loads(cli("group describe holding --json").out)["partitions"]
+            assert partition["stuck"][1]["offset"] == 1
+            assert cli(f"group skip {place} 0").out.startswith("record held/0@0 is ")
+            assert json.loads(cli(f"group skip {place} 1 --json").out)["offset"] == 1
+            wait_for("dead letters", lambda: group.describe().dead_letters == {"held": 2})
+        finally:
+            consumer.stop()
+            working.join()
+    assert cli(f"dead-letters redrive {place} 1").out == "redrove 1 dead letter\n"
+    assert "is not skipped yet" in cli(f"group skip {place} 1").out
+    assert cli(f"dead-letters discard {place} 1").out == "discarded 0 dead letters\n"
+    assert json.loads(cli("dead-letters discard holding --topic held --json").out)["discarded"] == 1
 
 
 def test_dead_letters_are_listed_safely_and_redriven(cli: Cli, client: Client) -> None:

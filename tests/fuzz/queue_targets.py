@@ -7,6 +7,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import group_letters as letters
+from quorumlog.protocol import stuck_records as stuck
 from quorumlog.protocol.finished_ranges import _Stored, decode_ranges, encode_ranges
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, encode_chunk, record_of, states_in
@@ -25,6 +26,10 @@ _VALUES: Final = (
     letters.LetterTopic([3], []),
     letters.Tally(1, 5, 2, [3]),
     letters.Redrive("d", 4, 0, [1, 2]),
+    letters.OpenRound(7, 2),
+    letters.Repeats(["t/3/1"], [5], [2]),
+    stuck.Stuck("t/3/1", 4, 1, 99, "no", True),
+    stuck._Skips([4]),
 )
 
 _OF_TRANSACTIONS = (
@@ -44,6 +49,8 @@ def _check_key(data: bytes) -> None:
         expect(letters.tally_key(*tally) == keys.LETTERS + key, "a tally has one key")
     if origin := letters.origin_in(keys.REDRIVEN + key):
         expect(key.startswith(f"{origin}/"), "the redrives of a partition have one prefix")
+    if stamp := letters.Stamp.parse(data):
+        expect(letters.Stamp.parse(str(stamp).encode("latin-1")) == stamp, "a stamp is read back")
     seat, numbered = keys.parse_seat_key(keys.SEAT + key), keys.parse_numbered(key, keys.DEAD)
     if seat is not None:
         expect(keys.seat_key(*seat) == keys.SEAT + key, "an assignment has one key")
@@ -57,6 +64,10 @@ def _check_value(data: bytes) -> None:
     ranges = decode_ranges(data, 3)
     expect(decode_ranges(encode_ranges(ranges, 3), 3) == ranges, "finished ranges are read back")
     expect(not ranges.covers(2), "finished ranges are above their position")
+    repeats = letters.repeats_in(data).with_repetition(_SOURCE, 9, 4)
+    expect(repeats.covers(_SOURCE, 8, 4), "a repetition ends its dead letters")
+    reported = stuck.stuck_in(data)
+    expect(stuck.stuck_in(stuck.encode_stuck(reported)) == reported, "stuck records are read back")
     found = [
         each
         for each in (
@@ -68,6 +79,10 @@ def _check_value(data: bytes) -> None:
             keys.decode(letters.LetterTopic, data),
             keys.decode(letters.Tally, data),
             keys.decode(letters.Redrive, data),
+            keys.decode(letters.OpenRound, data),
+            keys.decode(letters.Repeats, data),
+            keys.decode(stuck.Stuck, data),
+            keys.decode(stuck._Skips, data),
             keys.decode(Entry, data),
             keys.decode(Ending, data),
             keys.decode(PendingCommit, data),

@@ -757,6 +757,22 @@ async def test_the_pages_of_a_group_pass_through_its_dead_letter_topics(api, cli
     assert (await api(f"GET {url}"))["dead_letters"] == {topic: 1}
 
 
+async def test_single_records_are_redriven_discarded_and_skipped(api, client, topic):
+    async def fail(record):
+        raise ValueError
+
+    await client.append_at(topic, 0, 0, [b"a", b"b", b"c"])
+    async with client.consumer(topic, group=topic, follow=False) as consumer:
+        await consumer.work(fail, dead_letter_topic=f"{topic}-bad")
+    url, one = f"/groups/{topic}", {"topic": topic, "partition": 0, "offset": 1}
+    assert (await api(f"POST {url}/redrive", one))["redriven"] == 1
+    assert (await api(f"POST {url}/discard", one | {"offset": 2}))["discarded"] == 1
+    assert await api(f"POST {url}/skip", one) == {"group": topic, **one, "is_skipped": False}
+    info = await api(f"GET {url}")
+    assert (info["dead_letters"], info["partitions"][0]["stuck"]) == ({topic: 1}, [])
+    assert "no record 9" in (await api.error(f"POST {url}/skip", one | {"offset": 9}))[1]
+
+
 @pytest.mark.long
 async def test_a_queue_is_described_redriven_reset_and_deleted(api, client, topic):
     url, reset = f"/groups/{topic}", {"topic": topic, "to": 1}

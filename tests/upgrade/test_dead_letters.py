@@ -1,4 +1,4 @@
-"""A consumer group's dead letters and redrives pass between this release and release 0.6."""
+"""A consumer group's dead letters, redrives and finished ranges pass between releases."""
 
 import os
 import subprocess
@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import quorumlog
-from upgrade.release import RELEASE_0_6, source_of
+from upgrade.release import RELEASE_0_6, RELEASE_0_7, source_of
 
 REJECT_ONE = """
 import sys, quorumlog
@@ -44,3 +44,47 @@ def test_its_dead_letters_are_redriven_and_it_keeps_a_redrive(tmp_path):
             assert versions == list(range(offset))
             assert client.group("g").describe().dead_letters == {"s": 1}
             assert client.group("g").redrive("s") == 1
+
+
+REPEAT_FIRST = """
+import sys, quorumlog
+
+with quorumlog.connect(sys.argv[1]) as client:
+    with client.consumer("t", group="g", auto_commit_s=None) as consumer:
+        records = [next(consumer) for _ in range(2)]
+        if sys.argv[2] == "commits":
+            consumer.commit(records[0])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commits", ["commits", "does not"])
+@pytest.mark.parametrize("release", [RELEASE_0_6, RELEASE_0_7])
+def test_work_repeats_the_records_after_those_that_its_loop_has_repeated(
+    tmp_path, release, commits
+):
+    address, finished = f"file:{tmp_path}?exclusive=1", []
+
+    def all_but_the_first(record):
+        if record.offset == 0:
+            raise quorumlog.RetryLater
+        finished.append(record.offset)
+        if record.offset == 3:
+            consumer.stop()
+
+    with quorumlog.connect(address) as client:
+        client.create_topic("t")
+        with client.producer("t") as producer:
+            producer.send_many((key, b"") for key in ("waits", "k", "k", "k"))
+        with client.consumer("t", group="g") as consumer:
+            consumer.work(all_but_the_first, concurrency=2)
+    environment = os.environ | {"PYTHONPATH": str(source_of(release))}
+    subprocess.run(
+        [sys.executable, "-c", REPEAT_FIRST, address, commits], env=environment, check=True
+    )
+    with (
+        quorumlog.connect(address) as client,
+        client.consumer("t", group="g", follow=False) as again,
+    ):
+        again.work(lambda record: finished.append(record.offset))
+    assert [each for each in finished if each] == [1, 2, 3] * 2

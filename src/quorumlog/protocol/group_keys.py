@@ -19,6 +19,7 @@ key                                 value
 ``redriven/`` source ``/`` order    :class:`~quorumlog.protocol.group_letters.Redrive`
 ``letter-round/`` writer            :class:`~quorumlog.protocol.group_letters.OpenRound`
 ``repeated/`` source                :class:`~quorumlog.protocol.group_letters.Repeats`
+``went-back/`` source               empty. ``repeated/`` does not have the last reset yet
 ``stuck/`` token                    what holds it up: :mod:`quorumlog.protocol.stuck_records`
 ``skip/`` source                    the offsets that an operator wants skipped
 ``checks-ranges``                   empty. A :class:`CheckingMember` has joined
@@ -68,6 +69,7 @@ LETTERS: Final = "letters/"
 REDRIVEN: Final = "redriven/"
 LETTER_ROUND: Final = "letter-round/"
 REPEATED: Final = "repeated/"
+WENT_BACK: Final = "went-back/"
 FINISHED: Final = "finished/"
 STUCK: Final = "stuck/"
 SKIP: Final = "skip/"
@@ -92,7 +94,7 @@ RESET: Final = "reset"
 _OF_TOPICS: Final = (
     *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
     *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
-    *(LETTERS, REDRIVEN, REPEATED, SKIP),
+    *(LETTERS, REDRIVEN, REPEATED, WENT_BACK, SKIP),
 )
 """The keys with a group's progress in the topic whose name follows."""
 

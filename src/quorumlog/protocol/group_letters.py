@@ -125,6 +125,10 @@ def repeats_key(origin: Source) -> str:
     return f"{keys.REPEATED}{origin}"
 
 
+def went_back_key(origin: Source) -> str:
+    return f"{keys.WENT_BACK}{origin}"
+
+
 def repeats_in(value: bytes | None) -> Repeats:
     return keys.decode(Repeats, value) or Repeats([], [], [])
 

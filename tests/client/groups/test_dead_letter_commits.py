@@ -160,6 +160,19 @@ async def test_kills_and_redrives_leave_each_input_with_one_output(cluster, clie
     assert outputs == {b"%d/%d" % (at, each): 1 for at in range(2) for each in range(count)}
 
 
+@on_nodes(1)
+async def test_the_work_after_a_reset_ends_the_dead_letters_that_it_repeats(cluster, client):
+    await fill(client, "in", 1, 5)
+    await run(client, failing_at(0, 2, 4))
+    group = client.group("g")
+    for start in ("earliest", "latest"):
+        await group.reset("in", start)
+    assert (await run(client), await listed(client)) == ([], [0, 2, 4])
+    await group.reset("in", 1)
+    assert offsets_of(await run(client, failing_at(4))) == [1, 2, 3, 4]
+    assert (await run(client), await listed(client)) == ([], [0, 4])
+
+
 # -- redriven records --------------------------------------------------------------------------
 
 

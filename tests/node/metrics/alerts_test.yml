@@ -680,7 +680,7 @@ tests:
           - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
             exp_annotations:
               summary: "Group or queue g has dead letters of t."
-              description: "See `quorumlog dead-letters`, and redrive or delete them."
+              description: "See `quorumlog dead-letters`, and redrive or discard them."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_queue_dead_letters{job="quorumlog",instance="a",group="g",topic="t"}', values: 0x60}

@@ -197,6 +197,24 @@ async def test_groups_and_queues_agree_with_describe(node, client, monkeypatch):
     assert (await scrape(node))("group_lag_records", group="q") is None
 
 
+async def test_a_redriven_record_has_an_age_and_a_deleted_group_leaves_no_lag(node, client):
+    async def fail(record):
+        raise ValueError
+
+    await client.create_topic("t")
+    await client.append_at("t", 0, 0, [b"a", b"b"])
+    async with client.consumer("t", group="g", follow=False) as consumer:
+        await consumer.work(fail, dead_letter_topic="bad")
+    group = client.group("g")
+    await group.discard_dead_letters("t", 1)
+    await group.redrive("t")
+    found = await scrape_until(lambda found: found("group_lag_seconds", group="g"), node)
+    assert (found("group_lag_records"), found("queue_dead_letters")) == (1, 0)
+    await group.delete()
+    assert await client.checkpoints("bad") == {"quorumlog-redriven/g/t": {0: 1}}
+    assert (await scrape(node))("checkpoint_lag_seconds") is None
+
+
 @pytest.mark.long
 async def test_tables_leases_and_locks(node, client):
     table = client.table("settings")

@@ -89,7 +89,7 @@ from quorumlog.protocol.finished_ranges import (
     finished_key,
 )
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
-from quorumlog.protocol.group_letters import Repeats, repeats_in, repeats_key
+from quorumlog.protocol.group_letters import Repeats, repeats_in, repeats_key, went_back_key
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.logger import get_logger
@@ -175,7 +175,7 @@ class Owned:
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
         requested: the position of the last commit, which may still be on its way.
         goes_back: a seek has gone back to records that the group may have as finished, and no
-            commit has said so.
+            commit has said so. ``was_reset``: a reset may have.
         finished: the records above the position that are known to be finished. Each commit stores
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
@@ -193,6 +193,7 @@ class Owned:
     is_deleted: bool = False
     requested: int = 0
     goes_back: bool = False
+    was_reset: bool = False
     finished: FinishedRanges = NO_RANGES
     committed_finished: FinishedRanges = NO_RANGES
     newest_ms: int = 0
@@ -471,9 +472,10 @@ class Member(Generic[V]):
                 assigned[source] = change
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
-        for chunk in _chunks(list(assigned)):
+        for chunk in _chunks(list(assigned), weight=2):
             wanted = [*missing_positions.keys_of(chunk), keys.GENERATION]
             wanted += [*map(finished_key, chunk), *map(repeats_key, chunk)]
+            wanted += map(went_back_key, chunk)
             stored = await self.table.get_many(wanted)
             if keys.GENERATION in stored and not stored[keys.GENERATION].value:
                 await older_members.note_departure(self.table)
@@ -529,6 +531,7 @@ class Member(Generic[V]):
             position,
             self._reader(place, position),
             requested=position,
+            was_reset=went_back_key(source) in entries,
         )
         if (repeats := entries.get(repeats_key(source))) is not None:
             owned.repeats = repeats_in(repeats.value)
@@ -893,7 +896,7 @@ class Member(Generic[V]):
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
-            if owned.committed_finished.edges:
+            if owned.committed_finished.edges or owned.was_reset:
                 self._unchecked[owned] = None
             self._readers.add(owned.reader)
             self.wakeup.streams.note_assigned(owned.place, owned.committed)
@@ -1082,7 +1085,7 @@ class Member(Generic[V]):
         if not self._skips_finished:
             owned.finished = NO_RANGES
         has_outdated_ranges = bool(owned.committed_finished.edges) and not owned.finished.edges
-        if not (has_outdated_ranges or (is_work and owned.goes_back)):
+        if not (has_outdated_ranges or (is_work and (owned.goes_back or owned.was_reset))):
             return
         from quorumlog.client.groups.letters.repeats import Repetition
 
@@ -1092,7 +1095,7 @@ class Member(Generic[V]):
         await repetition.find(self.services, self.group)
         if owned.reader is reader and self._owned.get(owned.place) is owned:
             await self._store({owned: offset}, beside=repetition.write)
-            owned.repeats = repetition.repeats or owned.repeats
+            owned.repeats, owned.was_reset = repetition.repeats or owned.repeats, False
 
     @property
     def _skips_finished(self) -> bool:

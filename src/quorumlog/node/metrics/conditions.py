@@ -639,7 +639,7 @@ def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
         listing = command_line("quorumlog dead-letters list {} --topic {}", group, topic)
         yield _of_reader(
             f"{kind} {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
-            f"See `{listing}`, and redrive or delete them.",
+            f"See `{listing}`, and redrive or discard them.",
             node,
             group,
             topic,

@@ -22,8 +22,12 @@ from quorumlog.protocol.group_letters import (
     repeats_in,
     repeats_key,
     tally_in,
+    went_back_key,
 )
 from quorumlog.quoting import command_line
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
 
 
 class Repetition:
@@ -52,8 +56,11 @@ class Repetition:
                 self._ended[found.dead] = await self._find_in(services, found, group)
         except InvariantViolation:
             raise
-        except QuorumlogError:
-            pass
+        except QuorumlogError as error:
+            _log.warning("dead_letters_not_read", group=group, error=str(error))
+        if count := sum(map(len, self._ended.values())):
+            place = f"{topic}/{self._origin.partition}@{self._offset}"
+            _log.warning("dead_letters_repeated", group=group, start=place, records=count)
 
     async def _find_in(self, services: GroupServices, found: LetterRange, group: str) -> list[int]:
         origin, dead = self._origin, found.dead
@@ -68,6 +75,7 @@ class Repetition:
             ]
 
     async def write(self, transaction: AsyncTransaction[bytes]) -> None:
+        transaction.delete(went_back_key(self._origin))
         tallies = await self._table.list(f"{keys.LETTERS}{self._origin.topic}/")
         if not tallies:
             return

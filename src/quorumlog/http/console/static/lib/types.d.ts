@@ -210,6 +210,15 @@ export interface GroupPartition {
   waiting: number;
   is_blocked: boolean;
   deleted: number;
+  stuck: StuckRecord[];
+}
+
+export interface StuckRecord {
+  offset: number;
+  attempts: number;
+  waited_s: number;
+  reason: string;
+  is_redriven: boolean;
 }
 
 export interface Group extends GroupSummary {

@@ -57,7 +57,7 @@ export function deadLettersTab(page, topics, kind) {
     ]);
   const list = live(signal, load, ([found, group, mayRedrive]) => {
     const { dead_letters: letters, next } = found;
-    // A member counts its dead letters only at its next commit.
+    // A member of release 0.7 counts its dead letters only at its next commit.
     const count = Math.max(group.dead_letters[topic] ?? 0, kind === "queue" ? 0 : letters.length);
     const first = Boolean(page.query.from) && page.link({ from: null });
     const further = next !== null && page.link({ from: placeOf(next, found.next_source) });

@@ -16,6 +16,8 @@ import { showReset } from "./reset.js";
 /** @import {Group, GroupPartition} from "../lib/types.js" */
 /** @import {Column} from "../lib/widgets.js" */
 
+const MAX_NOTICES = 5;
+
 /** @type {Column<Group["members"][number]>[]} */
 const MEMBER_COLUMNS = [
   { title: "Client", kind: "name", cell: (member) => text(member.client) },
@@ -113,9 +115,20 @@ function partitionsTab(page, kind) {
     const reset = mayReset && h("button", { type: "button", onclick }, "Reset…");
     const none = empty("No positions", "The group has not read a partition yet.");
     const partitions = group.partitions.length ? draw(group.partitions, reset) : none;
-    return [summary(group), outOfRangeNotice(group), partitions];
+    return [summary(group), outOfRangeNotice(group), stuckNotices(group), partitions];
   });
   return [outcome, list.element];
+}
+
+/** @param {Group} group */
+function stuckNotices(group) {
+  const stuck = group.partitions.flatMap(({ topic, partition, stuck }) =>
+    stuck.slice(0, 1).map((record) => ({ place: `${topic}/${partition}`, ...record })),
+  );
+  return stuck.slice(0, MAX_NOTICES).map(({ place, offset, waited_s, reason }) => {
+    const waited = ` is unfinished after ${age(waited_s)}: `;
+    return notice("warning", `Record ${offset} of `, text(place), waited, text(reason));
+  });
 }
 
 /** @param {Group} group */
