@@ -92,6 +92,7 @@ def with_aiokafka(cluster, name, count):
     options = {"group_id": name, "auto_offset_reset": "earliest", "enable_auto_commit": False}
 
     async def consume():
+        asyncio.get_running_loop().set_task_factory(None)  # aiokafka's groups fail with eager tasks
         servers = cluster.kafka_servers.split(",")
         async with aiokafka.AIOKafkaConsumer(
             name, bootstrap_servers=servers, **options
