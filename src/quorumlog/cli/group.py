@@ -223,8 +223,8 @@ def skip(context: CliContext, name: str, topic: str, partition: int, offset: int
         print(f"{record} is skipped")
     else:
         print(
-            f"{record} is not skipped yet: it will be when its running handler has failed, or "
-            "when a member of release 0.8 or later runs `work`"
+            f"{record} is not skipped yet: it will be when the `work` of a member gets to it. A "
+            "running handler is not interrupted"
         )
 
 

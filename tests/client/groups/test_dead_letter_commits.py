@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from quorumlog import JSON, RecordTooLarge, Reject, Unavailable, UnsafeChange
+from quorumlog import JSON, OffsetOutOfRange, RecordTooLarge, Reject, Unavailable, UnsafeChange
 from quorumlog.client.groups.letters import writing
 from quorumlog.client.groups.member import Member
 from quorumlog.protocol import group_keys as keys
@@ -171,6 +171,18 @@ async def test_the_work_after_a_reset_ends_the_dead_letters_that_it_repeats(clus
     await group.reset("in", 1)
     assert offsets_of(await run(client, failing_at(4))) == [1, 2, 3, 4]
     assert (await run(client), await listed(client)) == ([], [0, 4])
+
+
+@on_nodes(1)
+async def test_the_dead_letter_of_a_deleted_record_outlives_a_repetition(cluster, client):
+    await fill(client, "in", 1, 4)
+    await run(client, failing_at(1, 3))
+    await client.group("g").reset("in", 0)
+    await client.delete_before("in", 0, 2)
+    with pytest.raises(OffsetOutOfRange):
+        await run(client)
+    await client.group("g").reset("in", "earliest")
+    assert (offsets_of(await run(client)), await listed(client)) == ([2, 3], [1])
 
 
 # -- redriven records --------------------------------------------------------------------------

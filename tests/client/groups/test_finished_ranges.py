@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+from quorumlog import Unavailable
 from quorumlog.client.groups import joining
+from quorumlog.client.groups.letters import repeats
 from quorumlog.protocol import group_keys as keys
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes
@@ -66,6 +68,23 @@ async def test_a_loop_ends_them_before_its_first_record(cluster, client, commits
         await asyncio.sleep(2)
     assert await listed(client) == []
     assert offsets_of(await run(client)) == ALL[5 if commits else WAITING :]
+
+
+@on_nodes(1)
+async def test_a_loop_gets_no_record_until_they_have_ended(cluster, client, monkeypatch):
+    await prepare(client)
+    await leave_ranges(client)
+    outages, real = [Unavailable("no leader")], repeats.find_repetitions
+
+    async def find(*arguments):
+        if outages:
+            raise outages.pop()
+        return await real(*arguments)
+
+    monkeypatch.setattr(repeats, "find_repetitions", find)
+    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+        assert (await anext(consumer)).offset == WAITING
+    assert (outages, offsets_of(await run(client))) == ([], ALL[WAITING:])
 
 
 @on_nodes(1)

@@ -809,7 +809,7 @@ class Member(Generic[V]):
         deadline_s = None if timeout_s is None else loop.time() + timeout_s
         ready, is_late = None, False
         while not cursor.is_stopped:
-            if self._unchecked and self._next_unchecked() is not None:
+            if self._unchecked and self._due_for_check():
                 await cursor.wait(self.end_outdated)
                 continue
             ready = self._ready(max_records)
@@ -960,7 +960,6 @@ class Member(Generic[V]):
         dropped = [self._owned.pop(place) for place in places]
         for owned in dropped:
             self._unchecked.pop(owned, None)
-        for owned in dropped:
             self._readers.remove(owned.place)
             self.wakeup.streams.note_dropped(owned.place, owned.reader.next_offset)
             self._recalled.pop(owned.place, None)
@@ -1048,7 +1047,7 @@ class Member(Generic[V]):
         owned = self._of(place)
         offset = await self.services.offset(place, self._layouts[place.topic].id, start)
         is_new = self.kept(place) is None and self._rebalance and self._rebalance.kind == "assigned"
-        if is_new and offset == start and offset < owned.committed:
+        if is_new and offset == start and 0 < offset < owned.committed:
             from quorumlog.client.groups.letters.repeats import check_stored_offset
 
             skipped = range(offset, owned.committed)
@@ -1063,39 +1062,47 @@ class Member(Generic[V]):
         owned.finished = NO_RANGES
         self._readers.seek(place, offset)
 
-    def _next_unchecked(self) -> Owned | None:
+    def _due_for_check(self) -> dict[Owned, PartitionReader[Any]]:
         """A rebalance withholds the records of its partitions, and its callback may still seek."""
-        return next((each for each in self._unchecked if self.kept(each.place) is each), None)
+        return {each: each.reader for each in self._unchecked if self.kept(each.place) is each}
 
     async def end_outdated(self) -> None:
         """Before records are delivered that the group has as finished, end its finished ranges and
         their dead letters. Otherwise a crash would skip the later records of their keys."""
         async with self._checking:
-            while (owned := self._next_unchecked()) is not None:
-                reader = owned.reader
-                with suppress(QuorumlogError):  # the member has left its group, or is closed
-                    await self._end_outdated(owned)
-                if owned.reader is reader:  # otherwise the program has sought again
-                    owned.goes_back = False
-                    self._unchecked.pop(owned, None)
+            while readers := self._due_for_check():
+                lease = self._lease
+                try:
+                    await self._end_outdated(readers)
+                except QuorumlogError as error:
+                    self.leave(f"a commit has failed: {error}", lease)
+                for owned, reader in readers.items():
+                    if owned.reader is reader:  # otherwise the program has sought again
+                        owned.goes_back = False
+                        self._unchecked.pop(owned, None)
 
-    async def _end_outdated(self, owned: Owned) -> None:
+    async def _end_outdated(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
         async with self._committing:  # earlier commits may store ranges and dead letters
             is_work = self.work is not None
-        if not self._skips_finished:
-            owned.finished = NO_RANGES
-        has_outdated_ranges = bool(owned.committed_finished.edges) and not owned.finished.edges
-        if not (has_outdated_ranges or (is_work and (owned.goes_back or owned.was_reset))):
+        offsets: dict[Owned, int] = {}
+        for owned, reader in readers.items():
+            if not self._skips_finished:
+                owned.finished = NO_RANGES
+            ends_ranges = bool(owned.committed_finished.edges) and not owned.finished.edges
+            if ends_ranges or (is_work and (owned.goes_back or owned.was_reset)):
+                # Only a loop itself moves the position.
+                offsets[owned] = reader.next_offset if is_work else owned.requested
+        if not offsets:
             return
-        from quorumlog.client.groups.letters.repeats import Repetition
+        from quorumlog.client.groups.letters.repeats import find_repetitions
 
-        reader = owned.reader
-        offset = reader.next_offset if is_work else owned.requested  # a loop commits by itself
-        repetition = Repetition(self.table, owned.source, offset)
-        await repetition.find(self.services, self.group)
-        if owned.reader is reader and self._owned.get(owned.place) is owned:
-            await self._store({owned: offset}, beside=repetition.write)
-            owned.repeats, owned.was_reset = repetition.repeats or owned.repeats, False
+        starts = {owned.source: offset for owned, offset in offsets.items()}
+        repetitions = await find_repetitions(self.services, self.table, self.group, starts)
+        for owned, offset in offsets.items():
+            if owned.reader is readers[owned] and self._owned.get(owned.place) is owned:
+                repetition = repetitions[owned.source]
+                await self._store({owned: offset}, beside=repetition.write)
+                owned.repeats, owned.was_reset = repetition.repeats or owned.repeats, False
 
     @property
     def _skips_finished(self) -> bool:

@@ -1,6 +1,8 @@
 """What becomes of dead letters when a member goes back to records that its group has passed."""
 
 from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Mapping
 from contextlib import aclosing, suppress
 
 from quorumlog.client.groups.jobs import original
@@ -11,6 +13,7 @@ from quorumlog.client.groups.letters.reading import (
     is_repeated,
     records_in,
 )
+from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import InvariantViolation, PermissionDenied, QuorumlogError, UnsafeChange
@@ -31,68 +34,89 @@ _log = get_logger(__name__)
 
 
 class Repetition:
-    """The records of a partition from ``offset`` on are about to be delivered again. Their dead
-    letters end with the commit that says so, or a redrive would deliver them once more.
+    """Records of a partition are about to be delivered again. Their dead letters end with the
+    commit that says so, or a redrive would deliver them once more.
 
     Attributes:
-        repeats: what :meth:`write` has stored, if the group has dead letters.
+        offset: that of the first such record. None: no dead letter ends.
+        ended: the offsets of their dead letters, which only the counts need.
+        repeats: what :meth:`write` has stored, if anything.
     """
 
-    def __init__(self, table: AsyncTable[bytes], origin: Source, offset: int) -> None:
+    def __init__(self, table: AsyncTable[bytes], origin: Source) -> None:
+        self.origin = origin
+        self.offset: int | None = None
+        self.ended: dict[Source, list[int]] = defaultdict(list)
         self.repeats: Repeats | None = None
         self._table = table
-        self._origin = origin
-        self._offset = offset
-        self._ended: dict[Source, list[int]] = {}
-        """The offsets of these dead letters, which only the counts need."""
 
-    async def find(self, services: GroupServices, group: str) -> None:
-        """Search for the dead letters. If they cannot be read, the counts stay too high."""
-        topic = self._origin.topic
-        if not await self._table.list(f"{keys.LETTERS}{topic}/", limit=1):
-            return
-        try:
-            for found in await find_ranges(services, self._table, topic):
-                self._ended[found.dead] = await self._find_in(services, found, group)
-        except InvariantViolation:
-            raise
-        except QuorumlogError as error:
-            _log.warning("dead_letters_not_read", group=group, error=str(error))
-        if count := sum(map(len, self._ended.values())):
-            place = f"{topic}/{self._origin.partition}@{self._offset}"
-            _log.warning("dead_letters_repeated", group=group, start=place, records=count)
-
-    async def _find_in(self, services: GroupServices, found: LetterRange, group: str) -> list[int]:
-        origin, dead = self._origin, found.dead
-        repeats = repeats_in(None).with_repetition(dead, found.tally.end, self._offset)
-        async with aclosing(records_in(services, dead, found.topic_id, found.offsets)) as letters:
-            return [
-                letter.offset
-                async for letter in letters
-                if found.rules.counts(dead, letter, group, origin.topic)
-                and original(letter).partition == origin.partition
-                and is_repeated(origin, repeats, dead, letter)
-            ]
+    def note_letter(self, found: LetterRange, letter: ConsumedRecord) -> None:
+        if self.offset is not None:
+            repeats = Repeats([str(found.dead)], [found.tally.end], [self.offset])
+            if is_repeated(self.origin, repeats, found.dead, letter):
+                self.ended[found.dead].append(letter.offset)
 
     async def write(self, transaction: AsyncTransaction[bytes]) -> None:
-        transaction.delete(went_back_key(self._origin))
-        tallies = await self._table.list(f"{keys.LETTERS}{self._origin.topic}/")
-        if not tallies:
+        transaction.delete(went_back_key(self.origin))
+        if self.offset is None:
             return
-        stored = await self._table.get(repeats_key(self._origin))
+        tallies = await self._table.list(f"{keys.LETTERS}{self.origin.topic}/")
+        stored = await self._table.get(repeats_key(self.origin))
         repeats = repeats_in(stored.value if stored else None)
         for entry in tallies:
             if (parsed := parse_tally_key(entry.key)) is None:
                 continue
             dead, tally = parsed[1], tally_in(entry.value)
-            repeats = repeats.with_repetition(dead, tally.end, self._offset)
-            ended = self._ended.get(dead, [])
+            repeats = repeats.with_repetition(dead, tally.end, self.offset)
+            ended = self.ended.get(dead, [])
             if counted := set(ended[bisect_left(ended, tally.start) :]).difference(tally.copies):
                 tally = tally._replace(letters=max(tally.letters - len(counted), 0))
                 transaction.if_revision(entry.key, entry.revision)
                 transaction.put(entry.key, keys.encode(tally))
-        transaction.put(repeats_key(self._origin), keys.encode(repeats))
+        transaction.put(repeats_key(self.origin), keys.encode(repeats))
         self.repeats = repeats
+
+
+async def find_repetitions(
+    services: GroupServices, table: AsyncTable[bytes], group: str, starts: Mapping[Source, int]
+) -> dict[Source, Repetition]:
+    """Prepare for going back to ``starts``. If the dead letters cannot be read, they end all the
+    same, and their counts stay too high."""
+    repetitions = {origin: Repetition(table, origin) for origin in starts}
+    for topic in sorted({origin.topic for origin in starts}):
+        if not await table.list(f"{keys.LETTERS}{topic}/", limit=1):
+            continue
+        own = {at.partition: each for at, each in repetitions.items() if at.topic == topic}
+        try:
+            present = await services.fetches.offsets(topic)
+            for partition in own.keys() & present.keys():
+                # The dead letter of a deleted record is its only copy.
+                own[partition].offset = max(starts[own[partition].origin], present[partition].start)
+            await _search(services, table, group, topic, own)
+        except InvariantViolation:
+            raise
+        except QuorumlogError as error:
+            _log.warning("dead_letters_not_read", group=group, error=str(error))
+        if count := sum(len(some) for each in own.values() for some in each.ended.values()):
+            _log.warning("dead_letters_repeated", group=group, topic=topic, records=count)
+    return repetitions
+
+
+async def _search(
+    services: GroupServices,
+    table: AsyncTable[bytes],
+    group: str,
+    topic: str,
+    by_partition: Mapping[int, Repetition],
+) -> None:
+    for found in await find_ranges(services, table, topic):
+        async with aclosing(
+            records_in(services, found.dead, found.topic_id, found.offsets)
+        ) as read:
+            async for letter in read:
+                repetition = by_partition.get(original(letter).partition)
+                if repetition and found.rules.counts(found.dead, letter, group, topic):
+                    repetition.note_letter(found, letter)
 
 
 async def check_stored_offset(

@@ -88,6 +88,7 @@ class LetterWriter:
         writer = await self._take_writer()
         letters = self._next_letters()
         if writer is None or not letters or writer.next.member != member.id:
+            self._writer = writer
             return
         stored = await gather(*(self._append(each, writer) for each in letters))
         if not all(each.is_due() for each in letters):
