@@ -327,6 +327,16 @@ class TableService:
             doubt=Doubt(),
         )
 
+    async def AlterQueue(
+        self, request: pb.AlterQueueRequest, caller: Caller
+    ) -> pb.AlterQueueResponse:
+        return await self._serve(
+            "AlterQueue",
+            request,
+            lambda table, message: self._queue(table).changes.alter(message),
+            doubt=Doubt(),
+        )
+
     async def ListSharedGroups(
         self, request: pb.ListSharedGroupsRequest, caller: Caller
     ) -> pb.ListSharedGroupsResponse:
@@ -490,7 +500,7 @@ class TableService:
         await self._tables.run(
             self._send,
             self._read_for_queue,
-            self._relay.find_offset,
+            self._relay.look_up,
             self._relay.first_of_key,
             self._move_shared,
             self._audit_expiry,

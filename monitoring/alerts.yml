@@ -357,7 +357,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Records of {{ $labels.topic }} were deleted before group {{ $labels.group }} has read them."
-          description: "Run the reset that `quorumlog group describe` shows, or delete the group if it is not used."
+          description: "Run the command that `quorumlog group describe` shows, or delete the group if it is not used."
 
       - alert: QuorumlogCheckpointOutOfRange
         expr: max by (job, checkpoint, topic) (quorumlog_checkpoint_deleted_records) > 0

@@ -101,6 +101,7 @@ _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "WriteStream": _WRITES,
     "Receive": _QUEUE,
     "Settle": _QUEUE,
+    "AlterQueue": {"": _QUEUE[""], "that skips a job": {**_QUEUE[""], "action": "ACTION_SKIP"}},
     "CreateSharedGroup": _SHARED_GROUP,
     "DeleteSharedGroup": _SHARED_GROUP,
     "ListClients": {"": {"limit": 1}, "that only counts": {}},

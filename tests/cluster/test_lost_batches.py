@@ -410,3 +410,20 @@ def test_a_directory_finds_the_lost_batch_again_for_the_command(tmp_path):
     assert succeed_json(servers, "cluster", "accept-loss", "t", "0", "--yes")["lost"] != []
     with quorumlog.connect(servers[0]) as client, client.consumer("t", follow=False) as consumer:
         assert [record.value for record in consumer] == values[:4] + values[5:]
+
+
+def test_a_queue_counts_a_waiting_job_whose_loss_was_accepted(single):
+    servers = [single.listen]
+    with Client(*servers) as client:
+        values = fill(client, "t", 3)
+        with client.queue("t", "q") as queue:
+            for job in [queue.get(30) for _ in values]:
+                job.retry_later(0)
+    forget_batches([single])
+    flip([single], values[1])
+    scrub(servers, "t")
+    problem_with(servers, DAMAGED, "offset 1")
+    accept(servers, "t")
+    with Client(*servers) as client, client.queue("t", "q") as queue:
+        assert sorted(queue.get(60).offset for _ in range(2)) == [0, 2]
+        assert client.group("q").describe().partitions[0].deleted == 1

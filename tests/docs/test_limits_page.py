@@ -25,7 +25,7 @@ from quorumlog.log.format import batch
 from quorumlog.metadata import deleted, model, permissions, quotas
 from quorumlog.node.metrics import limit_use
 from quorumlog.partition import client_state, producer_snapshot, transaction_values
-from quorumlog.protocol import names, topic_config
+from quorumlog.protocol import names, queue_notes, topic_config
 from quorumlog.protocol import table_limits as tables
 from quorumlog.replicated import machine
 from quorumlog.replicated import state as requests
@@ -74,6 +74,9 @@ CONSTANTS: dict[str, list[float]] = {
     ],
     "undelivered transactions of a table": [tables.MAX_PENDING_TRANSACTIONS],
     "unfinished jobs of a partition": [queue_state.MAX_UNFINISHED, queue_state.MAX_PENDING],
+    "ranges of a queue's dead letters that were picked out of their order": [
+        queue_notes.MAX_PICKED_RANGES
+    ],
     "dead letters on the way to their topic": [dead_letters.MAX_BACKLOG],
     "redriven, unfinished records of a consumer group": [
         redriving.MAX_REDRIVEN,

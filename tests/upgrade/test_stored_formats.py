@@ -42,7 +42,9 @@ from upgrade.release import (
     source_of,
 )
 
-IGNORED_BY_RELEASE_0_7: set[str] = set()
+IGNORED_BY_RELEASE_0_7 = {
+    *("key failed/", "key lost/", "key picked/"),  # test_queue_changes.py
+}
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""
 

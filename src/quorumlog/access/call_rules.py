@@ -296,6 +296,12 @@ def _queue(request: Any) -> Sequence[Need]:
     )
 
 
+def _alter_queue(request: Any) -> Sequence[Need]:
+    """Only a skip copies a record. The other actions change keys that clients may write."""
+    is_skip = request.action == request.ACTION_SKIP
+    return _queue(request) if is_skip else ((WRITE, TABLE, request.table),)
+
+
 def _membership(request: Any) -> Iterator[Need]:
     if request.HasField("join"):
         join = request.join
@@ -429,6 +435,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "WriteStream": _TABLE_WRITE,
         "Receive": CallRule(_queue, waits=True, cost=costs.READS),
         "Settle": CallRule(_queue, cost=costs.VITAL_FOR_TABLE),
+        "AlterQueue": CallRule(_alter_queue, is_audited=True, cost=costs.VITAL_FOR_TABLE),
         "ListSharedGroups": CallRule(only_reads=True, cost=costs.VITAL),
         "CreateSharedGroup": _shared_group(CREATE, cost=costs.GROUP_CREATION),
         "DeleteSharedGroup": _shared_group(MANAGE, cost=costs.VITAL),

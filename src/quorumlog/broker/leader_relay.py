@@ -33,7 +33,7 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
-from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Start
+from quorumlog.partition.values import At, Earliest, Fetch, Latest, OffsetInfo, ProduceAck, Start
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.leader_search import LeaderSearch
@@ -255,17 +255,29 @@ class LeaderRelay:
         return await translated(fetched, NO_METHODS, max_bytes)
 
     async def find_offset(self, topic: str, partition: int, start: Start, topic_id: TopicId) -> int:
+        return (await self.look_up(topic, partition, start, topic_id)).offset
+
+    async def look_up(
+        self, topic: str, partition: int, start: Start, topic_id: TopicId
+    ) -> OffsetInfo:
         """Like :meth:`Broker.find_offset`, from the leader."""
         request = pb.ListOffsetsRequest(
             topic=topic, partition=partition, start=_start_message(start), topic_id=topic_id
         )
 
-        async def locally() -> int:
-            return (await self._broker.find_offset(topic, partition, start, topic_id)).offset
+        async def locally() -> OffsetInfo:
+            return await self._broker.find_offset(topic, partition, start, topic_id)
 
-        async def remotely(address: str, limit_s: float) -> int:
+        async def remotely(address: str, limit_s: float) -> OffsetInfo:
             found = await self._calls.call(address, "ListOffsets", request, limit_s)
-            return int(found.offset)
+            return OffsetInfo(
+                found.offset,
+                found.log_start_offset,
+                found.high_watermark,
+                found.appended_by_ms if found.HasField("appended_by_ms") else None,
+                found.may_have_holes,
+                tuple(range(each.start, each.end) for each in found.losses),
+            )
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id)
 

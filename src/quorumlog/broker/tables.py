@@ -23,7 +23,7 @@ appended. Each replica that sees the seal then asks the metadata to delete the t
 
 import asyncio
 import zlib
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -43,7 +43,16 @@ from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.client_state import delivery_checkpoint
 from quorumlog.partition.key_lookups import after_lookups
 from quorumlog.partition.leader import Lead, LedPartition
-from quorumlog.partition.values import At, Earliest, Fetch, Latest, ProduceAck, Since, Start
+from quorumlog.partition.values import (
+    At,
+    Earliest,
+    Fetch,
+    Latest,
+    OffsetInfo,
+    ProduceAck,
+    Since,
+    Start,
+)
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.advice import LOST_COMMITS, LOST_FENCE, LOST_LOCKS, LOST_OUTPUTS
@@ -57,6 +66,7 @@ from quorumlog.protocol.names import (
     check_clients_may_write,
     is_internal_table,
 )
+from quorumlog.protocol.topic_config import DELETE
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.host import GroupHost
@@ -83,7 +93,7 @@ _CHECK_S: Final = 1.0
 Send = Callable[[pb.DeliverRequest], Awaitable[None]]
 FetchFromLeader = Callable[[str, int, int, int, float, TopicId], Awaitable[Fetch]]
 """Takes topic, partition, offset, max_bytes, max_wait_s and topic_id."""
-FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[int]]
+FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[OffsetInfo]]
 FirstOfKey = Callable[[str, int, bytes, int, TopicId], Awaitable[VersionedRecord | None]]
 Coordinate = Callable[["TableReplica"], Coroutine[Any, Any, None]]
 """Returns the duty for a replica of the table of Kafka's transactional ids."""
@@ -432,7 +442,9 @@ class NodeTables:
         # Not at the top, because only a node with groups or queues needs it.
         from quorumlog.groups.ports import Layout
 
-        return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
+        is_cleaned = metadata.topic(topic).config.cleanup != DELETE
+        number = metadata.partition(topic, 0).group
+        return Layout(number, metadata.partition_count(topic), is_cleaned)
 
     def is_deleted(self, number: int) -> bool:
         """Whether the Raft group ``number`` existed and is gone. A higher number than this node
@@ -466,9 +478,12 @@ class NodeTables:
         return found.without_holes(offset)
 
     async def find_offset(self, source: Source, timestamp_ms: int | None) -> int:
-        return await self._find_in(
-            source, Latest() if timestamp_ms is None else Since(timestamp_ms)
-        )
+        start = Latest() if timestamp_ms is None else Since(timestamp_ms)
+        return (await self._find_in(source, start)).offset
+
+    async def find_start(self, source: Source) -> tuple[int, Sequence[range]]:
+        found = await self._find_in(source, Earliest())
+        return found.offset, found.lost
 
     async def has_offset(self, source: Source, offset: int) -> bool:
         try:
@@ -481,7 +496,7 @@ class NodeTables:
         # Not at the top, because only a redrive needs it.
         from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_event
 
-        if self._first_of_key is None or self._find is None:
+        if self._first_of_key is None:
             raise Unavailable("the server has not started yet")
         metadata = self._metadata()
         known = metadata.topic(topic)
@@ -489,10 +504,14 @@ class NodeTables:
             return False
         topic_id = metadata.topic_id(topic)
         following = await self._first_of_key(topic, partition, key, offset, topic_id)
-        find_start = partial(self._find, topic, partition, Earliest(), topic_id)
+        source = Source(topic, known.partitions[0].group, partition)
+
+        async def find_start() -> int:
+            return (await self._find_in(source, Earliest())).offset
+
         return await is_deleted_event(offset, following, find_start)
 
-    async def _find_in(self, source: Source, start: Start) -> int:
+    async def _find_in(self, source: Source, start: Start) -> OffsetInfo:
         if self._find is None:
             raise Unavailable("the server has not started yet")
         topic_id = topic_id_of(self._metadata().cluster_id, source.number)

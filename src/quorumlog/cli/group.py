@@ -142,6 +142,12 @@ def _print_out_of_range(info: "GroupInfo") -> None:
         if each.deleted:
             by_topic.setdefault(each.topic, {})[each.partition] = each.deleted
     for topic, deleted in by_topic.items():
+        if info.kind == "queue":
+            for partition, count in deleted.items():
+                print(f"{escaped(topic)}/{partition}: {plural(count, 'unfinished job')} deleted")
+            command = command_line("quorumlog queue accept-loss {} --topic {}", info.name, topic)
+            print(f"to accept the loss, run `{command}`")
+            continue
         for partition, count in deleted.items():
             print(
                 f"{escaped(topic)}/{partition} is out of range: "
@@ -275,7 +281,7 @@ def delete(context: CliContext, name: str, yes: bool) -> None:
 
 @click.group()
 def queue() -> None:
-    """Show work queues."""
+    """Show work queues, and accept the loss of their jobs."""
 
 
 @queue.command("describe")
@@ -294,6 +300,23 @@ def describe_queue(context: CliContext, name: str) -> None:
         command = command_line("quorumlog group describe {}", name)
         raise InvalidArgument(f"group {name!r} is not a queue: use `{command}`")
     _print_group(context, info)
+
+
+@queue.command("accept-loss")
+@_group_argument
+@_topic_option
+@client_options
+@pass_context
+def accept_loss(context: CliContext, name: str, topic: str) -> None:
+    """Forget the jobs that were deleted before they were finished.
+
+    This ends the problem GroupOutOfRange. Consumers can run, and all other jobs stay.
+    """
+    lost = with_client(context, lambda client: client.group(name).accept_loss(topic))
+    if context.json:
+        print_json({"group": name, "topic": topic, "lost": lost})
+    else:
+        print(f"accepted the loss of {plural(lost, 'job')}")
 
 
 @click.group("dead-letters")

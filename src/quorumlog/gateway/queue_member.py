@@ -54,7 +54,7 @@ class QueueMember:
         if failure.reject:
             receipt.settle(rejected(failure.reason))
         elif failure.retry_later:
-            receipt.settle(postponed(postponement_s(failure)))
+            receipt.settle(postponed(postponement_s(failure), failure.reason))
         else:
             receipt.settle(released(failure.delay_ms / 1000, failure.reason))
 

@@ -9,12 +9,14 @@ partition, its offset and the reason. The leader of the queue's table then:
    topics. The table delivers each part exactly once (``tables/courier.py``).
 """
 
+from collections import Counter
 from typing import Final
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.groups.control import POLL_S, control, rows_of
+from quorumlog.groups.lost_jobs import add_lost, warn_of_deletion
 from quorumlog.groups.ports import Topics
-from quorumlog.groups.reading import Rereader, warn_of_deletion, with_empty_for_null
+from quorumlog.groups.reading import Rereader, with_empty_for_null
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -71,6 +73,9 @@ class DeadLetters:
             changes.begin()
             for moved_key in letters.moved:
                 changes.write(moved_key, None)
+            for source, count in letters.lost.items():
+                add_lost(changes, source, count)
+                warn_of_deletion(self._table, source, count)
             write_parts(changes, list(letters.parts.values()))
             replica.append(changes)
         # Only now, after the other records have moved. The caller logs it, and tries again.
@@ -85,6 +90,7 @@ class _Letters:
     Attributes:
         moved: the keys that it deletes, with the rows that they had when they were read.
         parts: the records that it appends, by dead-letter topic.
+        lost: the number of records that were deleted before they could be copied.
         errors: of partitions that cannot be read, are deleted but kept, or whose dead-letter topic
             is missing. Their records wait, and hold up no others.
     """
@@ -92,6 +98,7 @@ class _Letters:
     def __init__(self, group: str, topics: Topics) -> None:
         self.moved: dict[bytes, Row] = {}
         self.parts: dict[str, pb.Part] = {}
+        self.lost: Counter[Source] = Counter()
         self.errors: dict[tuple[Source, str], QuorumlogError] = {}
         self._group = group
         self._topics = topics
@@ -124,7 +131,8 @@ class _Letters:
                 self.errors[source, death.topic] = error
                 return True
             if content is None:
-                warn_of_deletion(source, 1)
+                if self._reader.has_met_loss():
+                    self.lost[source] += 1
             else:
                 self._size_bytes += len(content.encoded) + len(row.value or b"")
                 if self.parts and self._size_bytes > _BYTES:

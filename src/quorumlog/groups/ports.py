@@ -4,6 +4,7 @@ The code in this folder knows neither the metadata nor other nodes. ``broker/tab
 this interface. A *source* is one partition of a topic.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from quorumlog.protocol.group_keys import Source
@@ -18,10 +19,12 @@ class Layout(NamedTuple):
         number: the Raft group of its partition 0, as in a :class:`Source`. A topic that is created
             again under the same name has a larger number.
         partitions: the number of its partitions.
+        is_cleaned: compaction or scavenging removes the records that later ones supersede.
     """
 
     number: int
     partitions: int
+    is_cleaned: bool = False
 
 
 class Topics(Targets, Protocol):
@@ -64,6 +67,11 @@ class Topics(Targets, Protocol):
         Raises:
             NotFound, Unavailable
         """
+        ...
+
+    async def find_start(self, source: Source) -> tuple[int, Sequence[range]]:
+        """The first offset of the partition, and the offsets that recoveries have skipped. Raises
+        as :meth:`find_offset`."""
         ...
 
     async def is_deleted_event(self, topic: str, partition: int, key: bytes, offset: int) -> bool:

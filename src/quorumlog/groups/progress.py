@@ -25,6 +25,7 @@ from quorumlog.protocol.group_letters import (
     tally_in,
 )
 from quorumlog.protocol.group_progress import PartitionProgress
+from quorumlog.protocol.queue_notes import picked_in
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
 
@@ -76,6 +77,12 @@ async def read_progress(state: TableState, scope: str = "") -> GroupProgress:
         source = Source.parse(rest)
         if source in group.partitions:
             group.partitions[source].is_blocked = True
+    async for rest, value in _values(state, keys.LOST):
+        if (source := Source.parse(rest)) in group.partitions:
+            group.partitions[source].lost = keys.number_of(value) or 0
+    async for rest, value in _values(state, keys.PICKED):
+        if (source := Source.parse(rest)) in group.partitions:
+            group.partitions[source].picked = picked_in(value)
     if any(rows_of(state, keys.LETTER_TOPIC, 1)):
         await _read_letters(state, group)
     if not any(rows_of(state, keys.PENDING, 1)):

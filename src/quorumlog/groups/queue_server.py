@@ -25,7 +25,7 @@ first makes its change, and then waits for ``replica.committed()`` before it res
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -42,15 +42,12 @@ from quorumlog.errors import (
 )
 from quorumlog.groups.control import POLL_S, control, rows_of, value_of
 from quorumlog.groups.dead_letters import DeadLetters, copies_deleted_event
+from quorumlog.groups.lost_jobs import warn_of_deletion
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.position_check import PositionCheck
+from quorumlog.groups.queue_changes import QueueChanges
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
-from quorumlog.groups.reading import (
-    LaneReader,
-    Rereader,
-    warn_of_deletion,
-    with_empty_for_null,
-)
+from quorumlog.groups.reading import LaneReader, Rereader, with_empty_for_null
 from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import table_limits as limits
@@ -85,6 +82,7 @@ _FIRST_READ_S: Final = 0.2
 """The longest wait for the first reads of all lanes, before a queue delivers."""
 _UNREADABLE_MS: Final = 5000
 """The delay of a record whose content cannot be read now."""
+_UNREADABLE: Final = "the node cannot read the record"
 _CLOCK_CHECK_S: Final = 1.0
 """The longest wait of a queue with delayed records, because the wall clock can jump."""
 _WARNING_INTERVAL_S: Final = 60.0
@@ -156,6 +154,7 @@ class QueueServer:
         self._clock = clock
         self._dead_letters = DeadLetters(table, replica, topics)
         self._positions = PositionCheck(table, replica, topics)
+        self.changes = QueueChanges(table, replica, topics)
         self._open: dict[str, _Open] = {}
         self._tasks: TaskGroup | None = None
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
@@ -236,7 +235,7 @@ class QueueServer:
         """
         response = pb.ReceiveResponse(is_delivered=True, can_postpone=True)
         reader = Rereader(self._topics)
-        removed: list[Pending] = []
+        removed: dict[tuple[Source, int], bool] = {}
         unreadable: list[Pending] = []
         # All checks share it, or a large delivery could outlast each attempt of the client.
         deadline_s: float | None = None
@@ -270,7 +269,7 @@ class QueueServer:
                 unreadable.append(record)
                 continue
             if content is None or is_deleted:
-                removed.append(record)
+                removed[source, record.offset] = content is None and reader.has_met_loss()
                 continue
             queue.state.trim(record)
             job = response.jobs.add()
@@ -281,12 +280,12 @@ class QueueServer:
             job.is_redriven = is_redriven
             if content.version is not None:
                 job.version = content.version
-        if unreadable:
+        if unreadable or removed:
             queue = await self._queue_of(request.topic, request.lease)
             self._change(request.topic, partial(self._postpone, queue, request, unreadable))
+            self._change(request.topic, partial(self._finish_removed, queue, request, removed))
+            queue.wake()
             await self._replica.committed()
-        if removed:
-            await self._accept_removed(request, queue, removed)
         return response
 
     async def _is_deleted_event(
@@ -301,20 +300,19 @@ class QueueServer:
             _log.warning("queue_not_read", partition=topic, error=cause)
             return None
 
-    async def _accept_removed(
-        self, request: pb.ReceiveRequest, queue: _Open, removed: Sequence[Pending]
+    def _finish_removed(
+        self,
+        queue: _Open,
+        request: pb.ReceiveRequest,
+        removed: Mapping[tuple[Source, int], bool],
+        changes: Changes,
     ) -> None:
-        """Finish delivered records that retention, compaction or a deletion has removed."""
-        warn_of_deletion(removed[0].source, len(removed))
-        gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
-        for record in removed:
-            gone.settlements.add(
-                partition=record.source.partition,
-                is_redriven=record.source.number != queue.number,
-                sequence=request.sequence,
-                offsets=[record.offset],
-            )
-        await self.settle(gone)
+        """Finish delivered records that no longer exist. ``removed`` says which are a loss."""
+        for record in queue.state.delivered(request.lease, request.sequence):
+            if (is_lost := removed.get((record.source, record.offset))) is not None:
+                queue.state.accept(record)
+                if is_lost:
+                    queue.state.lost[record.source] += 1
 
     def _postpone(
         self, queue: _Open, request: pb.ReceiveRequest, records: Sequence[Pending], changes: Changes
@@ -323,10 +321,11 @@ class QueueServer:
         consumer would wait for them, and get no others."""
         places = {(each.source, each.offset) for each in records}
         due_ms = changes.now_ms + _UNREADABLE_MS
-        # The table's clock is stored only with its rows. This has the leader write it until then.
-        keep_time(changes, due_ms)
         for record in queue.state.delivered(request.lease, request.sequence):
             if (record.source, record.offset) in places:
+                # The table's clock is stored only with its rows. So it is written until then.
+                keep_time(changes, due_ms)
+                queue.state.note_failure(record, _UNREADABLE, self._clock.wall_ms())
                 queue.state.give_back(record, due_ms)
 
     async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
@@ -354,7 +353,7 @@ class QueueServer:
 
     def _settle(self, queue: _Open, request: pb.SettleRequest, changes: Changes) -> None:
         state = queue.state
-        lease = request.lease
+        lease, wall_ms = request.lease, self._clock.wall_ms()
         # A request names a lane by whether it is redriven, and by its partition.
         lanes = {(lane.number != queue.number, lane.partition): lane for lane in state.lanes}
         for settlement in request.settlements:
@@ -376,11 +375,14 @@ class QueueServer:
                     state.accept(record)
                 elif outcome == pb.Settlement.RELEASE:
                     keep_time(changes, due_ms)
+                    state.note_failure(record, reason or "released", wall_ms)
                     state.release(record, due_ms, reason or "released at its last attempt")
                 elif outcome == pb.Settlement.REJECT:
                     state.reject(record, reason)
                 else:
                     keep_time(changes, due_ms)
+                    if reason or delay_ms:
+                        state.note_failure(record, reason or "postponed", wall_ms)
                     state.give_back(record, due_ms)
         # The consumer has given up a `Receive` call without seeing its response. The receipt keeps
         # that call from getting records if it arrives later.
@@ -526,7 +528,10 @@ class QueueServer:
         try:
             try:
                 result = decide(changes)
-                self._open[topic].state.write(changes)
+                state = self._open[topic].state
+                for source, count in state.lost.items():
+                    warn_of_deletion(self._table, source, count)
+                state.write(changes)
             except BaseException:
                 changes.undo()
                 raise
@@ -555,7 +560,7 @@ class QueueServer:
         if not replica.state.leases:
             self._close_all()
             return None
-        due_s = inf
+        due_s = slow_s = inf
         for topic in list(self._open):
             # The topic may have been dropped, so only the call of a consumer opens it again.
             is_reset = self._open[topic].reset != self._last_reset()
@@ -568,6 +573,7 @@ class QueueServer:
             if queue.loading is not None:
                 continue
             self._change(topic, partial(self._take_back, queue.state))
+            slow_s = min(slow_s, queue.state.note_slow(self._clock.wall_ms()))
             self._change(topic, partial(self._report_limits, queue.state))
             due_s = min(due_s, queue.state.pass_time(replica.now_ms(), self._clock.wall_ms()))
             for reader in queue.readers:
@@ -575,7 +581,8 @@ class QueueServer:
             queue.wake()
             if queue.needs_polling:
                 due_s = min(due_s, POLL_S)
-        return None if due_s == inf else min(due_s, _CLOCK_CHECK_S)
+        due_s = min(slow_s, inf if due_s == inf else min(due_s, _CLOCK_CHECK_S))
+        return None if due_s == inf else due_s
 
     def _take_back(self, state: QueueState, changes: Changes) -> None:
         """Release some records whose consumers' leases have ended. That counts as an attempt."""
@@ -586,6 +593,7 @@ class QueueServer:
             for record in records
         )
         for record in list(islice(lost, _LOST_AT_ONCE)):
+            state.note_failure(record, _LOST, self._clock.wall_ms())
             state.release(record, 0, _LOST, WAS_LOST)
 
     def _report_limits(self, state: QueueState, changes: Changes) -> None:

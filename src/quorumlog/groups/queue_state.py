@@ -27,9 +27,10 @@ Each partition has a :class:`Lane`. Its *position* divides the offsets::
              held   delayed   accepted   ready   | fresh   fresh
              state  state     -          state   ^ position
 
-So a record before the position is finished exactly if it has no state. A held or ready record is a
-``Pending`` object in ``Lane.chunks``. Delayed ones can be millions, so their states stay encoded in
-``Lane.delayed`` until they are due.
+So a record before the position is finished exactly if it has no state. Beyond it, only a dead
+letter that an operator has *picked* can have one. A held or ready record is a ``Pending`` object in
+``Lane.chunks``. Delayed ones can be millions, so their states stay encoded in ``Lane.delayed``
+until they are due.
 
 A record becomes a *suspect* if its consumer was lost, and only one attempt is left. It may be what
 has crashed the consumer, or may only have been held together with such a record. A consumer holds
@@ -45,7 +46,7 @@ is *lost* if its lease ends while it holds records. These get the flag ``WAS_LOS
 """
 
 import heapq
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -54,6 +55,7 @@ from typing import Final
 from quorumlog.groups.control import rows_in_pages, value_of
 from quorumlog.groups.delayed import Delayed, Times, clock_of
 from quorumlog.groups.key_order import KeyOrder
+from quorumlog.groups.lost_jobs import add_lost
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import (
@@ -76,6 +78,7 @@ from quorumlog.protocol.pending_jobs import (
     state_of,
     states_in,
 )
+from quorumlog.protocol.queue_notes import Failure, death_key, is_picked, picked_in
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.runtime.budgets import Account
 from quorumlog.tables.changes import Changes
@@ -87,7 +90,10 @@ MAX_PENDING: Final = 100_000
 """Of these, the ones that are not delayed: delivered, available, or waiting for their key."""
 MAX_HELD: Final = 10_000
 """Of one consumer."""
+SLOW_MS: Final = 10_000
+"""A job that a consumer has had for this time is named in the description of the queue."""
 
+_SLOW: Final = f"a consumer has had it for more than {SLOW_MS // 1000} s"
 _LARGE_TABLE_BYTES: Final = MAX_TABLE_BYTES * 3 // 4
 _FULL_TABLE_BYTES: Final = MAX_TABLE_BYTES * 7 // 8
 _DELIVERY_BYTES: Final = 4 * 1024 * 1024
@@ -136,6 +142,10 @@ class Lane:
             is at a limit. The queue's server writes that key.
         dormant: loaded chunks whose records all wait for their keys. They count in ``count``, and
             move to ``chunks`` when one of them is needed.
+        has_position: the table has its position. Otherwise it begins wherever the partition does.
+        deleted: for fresh records without content, the number of lost jobs that they stand for.
+        picked: the dead letters that a redrive omits. They can have states beyond ``position``.
+        failure: that of its first job that waits after an attempt.
     """
 
     source: Source
@@ -149,6 +159,10 @@ class Lane:
     contents: dict[int, Content] = field(default_factory=dict)
     is_reported: bool = False
     dormant: dict[int, list[State]] = field(default_factory=dict)
+    has_position: bool = False
+    deleted: dict[int, int] = field(default_factory=dict)
+    picked: list[range] = field(default_factory=list)
+    failure: Failure | None = None
 
     def records(self, chunk: int) -> dict[int, Pending]:
         """Those of a chunk that are not delayed, by offset."""
@@ -201,20 +215,29 @@ class QueueState:
         """The suspects that wait for a consumer. They are not in ``Lane.ready``."""
         self._suspect_of: dict[int, Pending] = {}
         """The suspect that each consumer holds, by its token."""
+        self._first_held: dict[tuple[Pending, int, int], int] = {}
+        """When :meth:`note_slow` first saw each delivery: a record, its holder and its sequence."""
         self._cached_bytes = 0
         """About the memory of the cached contents, without those of fresh records."""
         # What `write` has to store: changed chunks, lanes with a new position, and dead letters.
         self._changed_chunks: dict[tuple[Lane, int], None] = {}
         self._moved: dict[Lane, None] = {}
         self._deaths: list[tuple[Pending, str]] = []
+        self._failed: dict[Lane, None] = {}
+        self.lost: Counter[Source] = Counter()
+        """The jobs that were found deleted since the last :meth:`write`."""
 
     def add_lane(self, state: TableState, source: Source) -> Iterator[None]:
         """Load the keys of a partition. It yields between steps, so that other tasks can run.
 
         No other method may be called until it has ended.
         """
-        position = keys.number_of(value_of(state, f"{keys.POSITION}{source}")) or 0
-        lane = self.lanes[source] = Lane(source, position, KeyOrder() if self._ordered else None)
+        position = keys.number_of(value_of(state, f"{keys.POSITION}{source}"))
+        order = KeyOrder() if self._ordered else None
+        lane = self.lanes[source] = Lane(source, position or 0, order)
+        lane.has_position = position is not None
+        lane.picked = picked_in(value_of(state, f"{keys.PICKED}{source}"))
+        lane.failure = _failure_in(state, source)
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
         prefix = f"{keys.PENDING}{source}/"
@@ -258,7 +281,12 @@ class QueueState:
         states = states_in(value)
         # Records from the position on are read again as fresh ones, and must not exist twice.
         if first + CHUNK > lane.position:
-            states = [state for state in states if first + state[PLACE] < lane.position]
+            states = [
+                state
+                for state in states
+                if first + state[PLACE] < lane.position
+                or is_picked(lane.picked, first + state[PLACE])
+            ]
         delayed = [state for state in states if state[DUE_MS] and not state[HOLDER]]
         if delayed:
             # If the key has only delayed states, its value is used without encoding it again.
@@ -324,9 +352,14 @@ class QueueState:
             for _ in range(min(len(lane.fresh), lane.room(self.max_unfinished), steps)):
                 steps -= 1
                 record = lane.fresh.popleft()
-                lane.position = record.offset + 1
+                lane.position, lane.has_position = record.offset + 1, True
                 self._moved[lane] = None
-                if record.content is not None and self._take(lane, record, wall_ms):
+                if record.content is None:
+                    if count := lane.deleted.pop(record.offset, 0):
+                        self.lost[lane.source] += count
+                elif lane.picked and is_picked(lane.picked, record.offset):
+                    continue
+                elif self._take(lane, record, wall_ms):
                     yield record
 
     def _take(self, lane: Lane, record: Pending, wall_ms: int) -> bool:
@@ -425,6 +458,8 @@ class QueueState:
         lane = self._let_go(record)
         self._remove(lane, record)
         record.content = None
+        if lane.failure is not None and lane.failure.offset == record.offset:
+            lane.failure, self._failed[lane] = None, None
         if lane.order is not None and record.key_hash:
             # `offset` is that of the next unfinished record with the same key.
             if (offset := lane.order.remove(record.key_hash, record.offset)) is None:
@@ -434,6 +469,34 @@ class QueueState:
                 lane.delayed.unblock(offset)
             elif not following.holder:
                 self._offer(lane, following)
+
+    def note_failure(self, record: Pending, reason: str, wall_ms: int) -> None:
+        """Call this before a record is released or postponed. One reason for each job would make
+        the states fifteen times as large, so only the first job of a partition has one."""
+        lane = self.lanes[record.source]
+        earlier = lane.failure
+        if earlier is None or record.offset < earlier.offset:
+            lane.failure = Failure(record.offset, wall_ms, reason)
+        elif record.offset == earlier.offset:
+            lane.failure = earlier._replace(reason=reason)
+        if lane.failure != earlier:
+            self._failed[lane] = None
+
+    def note_slow(self, wall_ms: int) -> float:
+        """Note the jobs that consumers have had for long, and return the seconds until the next.
+        It looks only at the first job of each consumer, so a delivery need not read a clock."""
+        earlier, self._first_held = self._first_held, {}
+        next_ms = float("inf")
+        for records in self.held.values():
+            record = next(iter(records))
+            delivery = record, record.holder, record.sequence
+            since_ms = self._first_held[delivery] = earlier.get(delivery, wall_ms)
+            failure = self.lanes[record.source].failure
+            if wall_ms < since_ms + SLOW_MS:
+                next_ms = min(next_ms, since_ms + SLOW_MS - wall_ms)
+            elif failure is None or record.offset < failure.offset:
+                self.note_failure(record, _SLOW, since_ms)
+        return next_ms / 1000
 
     def reject(self, record: Pending, reason: str) -> None:
         """Finish a record, and note that it has to go to the dead-letter topic."""
@@ -543,7 +606,22 @@ class QueueState:
         for lane in self._moved:
             changes.write(f"{keys.POSITION}{lane.source}".encode(), b"%d" % lane.position)
         for record, reason in self._deaths:
-            # With leading zeros, so that dead letters keep the order of their partition.
-            key = f"{keys.DEAD}{record.source}/{record.offset:019}".encode()
+            key = death_key(record.source, record.offset)
             changes.write(key, keys.encode(Death(self._topic, record.attempts, reason)))
-        self._changed_chunks, self._moved, self._deaths = {}, {}, []
+        for lane in self._failed:
+            failure = None if lane.failure is None else keys.encode(lane.failure)
+            changes.write(f"{keys.FAILED}{lane.source}".encode(), failure)
+        for source, count in self.lost.items():
+            add_lost(changes, source, count)
+        self._changed_chunks, self._moved, self._deaths, self._failed = {}, {}, [], {}
+        self.lost.clear()
+
+
+def _failure_in(state: TableState, source: Source) -> Failure | None:
+    """None also if its job is finished, which an earlier release or a reset does not note."""
+    failure = keys.decode(Failure, value_of(state, f"{keys.FAILED}{source}"))
+    if failure is None:
+        return None
+    chunk, place = divmod(failure.offset, CHUNK)
+    states = states_in(value_of(state, f"{keys.PENDING}{source}/{chunk}") or b"")
+    return failure if any(each[PLACE] == place for each in states) else None

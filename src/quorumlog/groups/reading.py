@@ -34,10 +34,11 @@ from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, recor
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
+from quorumlog.protocol.queue_notes import joined
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import LOSS_JUMP, Buffer
+from quorumlog.types import Buffer, count_without_losses
 
 _log = get_logger(__name__)
 
@@ -120,30 +121,39 @@ class LaneReader:
                 await self._may_read.wait()
             try:
                 wait_s = self._wait_s if self.has_begun.is_set() else 0.0
-                await self._accept(await self._fetch(wait_s))
-                self.has_begun.set()
+                if (data := await self._fetch(wait_s)) is not None:
+                    await self._accept(data)
+                    self.has_begun.set()
             except InvariantViolation:
                 raise
             except QuorumlogError as error:
-                if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
-                    warn_of_deletion(source, error.start - self._offset)
-                    self._skip_to(error.start)
-                    continue
                 self.has_begun.set()
                 now_s = asyncio.get_running_loop().time()
                 if not isinstance(error, Unavailable) and warnings.allows(now_s):
                     _log.warning("queue_not_read", partition=str(source), error=str(error))
                 await asyncio.sleep(_RETRY_S)
 
-    async def _fetch(self, wait_s: float) -> Buffer:
+    async def _fetch(self, wait_s: float) -> Buffer | None:
+        """None: it has skipped deleted offsets instead."""
         source = self._lane.source
         try:
             return await self._topics.fetch(source, self._offset, _FETCH_BYTES, wait_s)
         except OffsetOutOfRange as error:
+            if self._offset < error.start:
+                await self._skip_deleted(error.start)
+                return None
             if self._offset <= error.end:
                 raise
         await self._on_beyond_end(source, self._offset)
         raise Unavailable(f"partition {source} does not have offset {self._offset}")
+
+    async def _skip_deleted(self, start: int) -> None:
+        lane = self._lane
+        _, losses = await self._topics.find_start(lane.source)
+        unread = range(self._offset, start if self._end is None else min(start, self._end()))
+        if lane.has_position:
+            lane.deleted[start - 1] = count_without_losses(unread, joined([*losses, *lane.picked]))
+        self._skip_to(start)
 
     async def _accept(self, data: Buffer) -> None:
         """Add the records of the fetched batches to the fresh ones."""
@@ -231,6 +241,7 @@ class Fetched:
 
     def __init__(self, batches: Sequence[Batch], start: int) -> None:
         self.offsets = range(start, batches[-1].header.next_offset if batches else start + 1)
+        self.is_before_start = not batches
         self._batches = batches
         self._ends = [each.header.next_offset for each in batches]
         self._parsed: dict[int, list[EncodedRecord]] = {}
@@ -275,6 +286,11 @@ class Rereader:
             self._source = source
         return self.last.content(offset)
 
+    def has_met_loss(self) -> bool:
+        """Whether the record that :meth:`read` has not found is lost, and not just superseded."""
+        layout = self._source and self._topics.layout(self._source.topic)
+        return self.last.is_before_start or not (layout and layout.is_cleaned)
+
 
 async def _fetch(topics: Topics, source: Source, offset: int) -> Fetched:
     """The batches from the one with ``offset`` on. Retention or compaction may have removed it."""
@@ -287,10 +303,3 @@ async def _fetch(topics: Topics, source: Source, offset: int) -> Fetched:
     if not batches or batches[-1].header.next_offset <= offset:
         raise Unavailable(f"partition {source} does not have offset {offset} yet")
     return Fetched(batches, min(batches[0].header.base_offset, offset))
-
-
-def warn_of_deletion(source: Source, records: int) -> None:
-    partition = f"{source.topic}/{source.partition}"
-    # So many may include the offsets that a recovery has skipped, which only the leader knows.
-    unit = "records" if records < LOSS_JUMP else "offsets"
-    _log.warning("queue_records_deleted", partition=partition, **{unit: records})

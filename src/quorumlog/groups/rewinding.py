@@ -9,6 +9,7 @@ from quorumlog.groups.control import rows_of, value_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.pending_jobs import CHUNK, PLACE, encode_states, states_in
+from quorumlog.protocol.queue_notes import encode_picked, picked_in
 from quorumlog.tables.state import TableState
 
 
@@ -37,6 +38,10 @@ def rewinding_writes(
         _, offset = parsed
         if offset >= end:
             writes[key] = None
+    picked = picked_in(value_of(state, f"{keys.PICKED}{source}"))
+    if picked and picked[-1].stop > end:
+        before = [range(each.start, min(each.stop, end)) for each in picked if each.start < end]
+        writes[f"{keys.PICKED}{source}"] = encode_picked(before)
     for key in (f"{keys.REDRIVE}{source}", f"{scope}{keys.POSITION}{source}"):
         if (keys.number_of(value_of(state, key)) or 0) > end:
             writes[key] = b"%d" % end

@@ -46,7 +46,7 @@ _ACTIONS: Final = {
         "DeleteTopic PurgeTopic DeleteSharedGroup"
     ),
     "change a topic": "AlterTopic UndeleteTopic",
-    "change a table, lock, group or queue": "Write WriteStream",
+    "change a table, lock, group or queue": "Write WriteStream AlterQueue",
     "take messages from a queue": "Receive Settle",
     "restore a topic": "StageTopic WriteLog ActivateTopic",
 }

@@ -41,6 +41,9 @@ key                                 value
 ``dead/`` source ``/`` offset       :class:`Death`. The record is not in the dead-letter topic yet
 ``redrive/`` source                 the queue reads its dead letters up to this offset
 ``blocked/`` source                 empty. The queue is at a limit, and later records have to wait
+``failed/`` source                  :class:`~quorumlog.protocol.queue_notes.Failure`
+``lost/`` source                    the number of jobs that were deleted before they were finished
+``picked/`` source                  single dead letters: :mod:`quorumlog.protocol.queue_notes`
 ``reset``                           empty. A change makes the leader read all keys again
 ==================================  =============================================================
 
@@ -89,11 +92,14 @@ RECEIPT: Final = "receipt/"
 DEAD: Final = "dead/"
 REDRIVE: Final = "redrive/"
 BLOCKED: Final = "blocked/"
+FAILED: Final = "failed/"
+LOST: Final = "lost/"
+PICKED: Final = "picked/"
 RESET: Final = "reset"
 
 _OF_TOPICS: Final = (
     *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
-    *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
+    *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED, FAILED, LOST, PICKED),
     *(LETTERS, REDRIVEN, REPEATED, WENT_BACK, SKIP),
 )
 """The keys with a group's progress in the topic whose name follows."""

@@ -39,6 +39,7 @@ State = tuple[int, int, int, int, int, int, int, int]
 following constants are indexes into it."""
 PLACE: Final = 0
 FLAGS: Final = 1
+ATTEMPTS: Final = 2
 KEY_HASH: Final = 4
 HOLDER: Final = 5
 DUE_MS: Final = 7

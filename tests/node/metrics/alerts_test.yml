@@ -737,7 +737,7 @@ tests:
           - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
             exp_annotations:
               summary: "Records of t were deleted before group g has read them."
-              description: "Run the reset that `quorumlog group describe` shows, or delete the group if it is not used."
+              description: "Run the command that `quorumlog group describe` shows, or delete the group if it is not used."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_group_deleted_records{job="quorumlog",instance="a",group="g",topic="t"}', values: 0x60}

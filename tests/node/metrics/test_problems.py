@@ -32,6 +32,7 @@ from quorumlog.status import survey
 from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
 from support.certificates import Issuer, replace_certificate, settings_of
+from support.command_line import succeed
 from support.corrupt_nodes import overwrite
 from support.permissions import token_for, token_settings, turn_on
 from support.scrapes import get, node_in, scrape, scrape_until, three_nodes
@@ -40,6 +41,8 @@ from support.waiting import until
 
 HOUR_S, DAY_S = 3600, 86_400
 MIB = 1 << 20
+OUT_OF_RANGE = "GroupOutOfRange", "GroupOutOfRange", "CheckpointOutOfRange"
+"""Of the readers of ``place_readers``."""
 
 
 @pytest.fixture(autouse=True)
@@ -223,11 +226,11 @@ async def test_a_group_and_a_checkpoint_that_retention_has_passed(node, client):
         await client.create_topic(f"quorumlog-group.{name}", config={"table": True})
         await client.group(name).reset("busy", 0)
         await client.commit_checkpoint("busy", name, {0: 0})
-    group, checkpoint = await expect(client, "GroupOutOfRange", "CheckpointOutOfRange")
-    assert (group.group, group.topic, checkpoint.group, checkpoint.topic) == ("g", "t", "c", "t")
+    named = [(each.group, each.topic) for each in await expect(client, *OUT_OF_RANGE)]
+    assert sorted(named) == [("c", "t"), ("g", "t"), ("q", "t")]
     found = await scrape(node)
-    assert found("group_deleted_records") == found("checkpoint_deleted_records") == 4
-    assert (await client.group("q").describe()).partitions[0].deleted == 0
+    assert (found("group_deleted_records"), found("checkpoint_deleted_records")) == (8, 4)
+    assert await client.group("q").accept_loss("t") == 4
     await client.group("g").reset("t", "earliest")
     await client.commit_checkpoint("t", "c", {0: 5})
     await expect(client)
@@ -262,6 +265,53 @@ async def test_readers_among_compacted_records_are_no_problem(tmp_path, cleanup)
 
 
 @pytest.mark.long
+async def test_a_waiting_job_that_compaction_removes_is_no_loss(tmp_path, monkeypatch):
+    async def is_cleaned():
+        async with client.consumer("s", follow=False) as consumer:
+            return (await anext(consumer)).offset == 1
+
+    monkeypatch.setattr(queue_state, "_CACHE_BYTES", 0)
+    config = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
+    async with (
+        node_in(tmp_path, retention_interval_ms=100) as node,
+        AsyncClient(node.address) as client,
+    ):
+        await client.create_topic("s", cleanup="compact", config=config)
+        async with client.producer("s") as producer, client.queue("s", "q") as queue:
+            await producer.send(b"old", key="k")
+            superseded = await queue.get(30)
+            await producer.send(b"new", key="k")
+            await until(is_cleaned, 60)
+            await superseded.release()
+            await (await queue.get(30)).accept()
+        [partition] = (await client.group("q").describe()).partitions
+        assert (partition.lag, partition.deleted) == (0, 0)
+        await expect(client)
+
+
+@pytest.mark.slow
+async def test_lost_jobs_stay_a_problem_after_the_queue_has_passed_them(node, client):
+    await send(client, 5)
+    await place_readers(client, "t", 5)
+    await client.group("q").reset("t", 0)
+    await client.delete_before("t", 0, 3)
+    async with client.queue("t", "q") as queue:
+        for _ in range(2):
+            await (await queue.get(30)).reject("")
+    [problem] = await expect(client, "GroupOutOfRange", among=["DeadLetters"])
+    assert (problem.group, problem.topic) == ("q", "t")
+    await until(lambda: client.group("q").discard_dead_letters("t", partition=0, offset=4))
+    found = await scrape(node)
+    assert (found("group_deleted_records"), found("queue_dead_letters")) == (3, 1)
+    describe = await asyncio.to_thread(succeed, [node.address], "group", "describe", "q")
+    assert "t/0: 3 unfinished jobs deleted" in describe
+    _, *advised = shlex.split(describe.split("`")[1])
+    accepted = await asyncio.to_thread(succeed, [node.address], *advised)
+    assert accepted == "accepted the loss of 3 jobs\n"
+    await expect(client, among=["DeadLetters"])
+
+
+@pytest.mark.long
 async def test_readers_out_of_range_keep_no_node_from_stopping(tmp_path):
     async with (
         three_nodes(tmp_path, retention_interval_ms=100) as nodes,
@@ -270,7 +320,7 @@ async def test_readers_out_of_range_keep_no_node_from_stopping(tmp_path):
         await client.create_topic("t", retention_records=1, segment_bytes=1 << 16)
         await place_readers(client, "t", 0)
         await send(client, 4, 40_000)
-        await expect(client, "GroupOutOfRange", "CheckpointOutOfRange")
+        await expect(client, *OUT_OF_RANGE)
 
         async def can_stop():
             return (await client.can_stop(nodes[1].node_id)).can_stop

@@ -4,9 +4,7 @@ A group is a table (``protocol/group_keys.py``), so these calls read and write i
 writes the key ``generation`` when it joins. A change compares that key, so it cannot race with a
 new member.
 
-A *dead letter* is a record that a queue has given up, and has moved to a topic of its own. To
-*redrive* dead letters, the queue gets a position in that topic, and the offset up to which it reads
-there. ``letters/`` has the dead letters of consumer groups.
+``queue_admin.py`` has the dead letters of queues, and ``letters/`` those of consumer groups.
 """
 
 import asyncio
@@ -14,7 +12,7 @@ from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from itertools import dropwhile
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -33,9 +31,7 @@ from quorumlog.client.groups.letters.reading import (
     LetterRange,
     SeenRecords,
     find_ranges,
-    letter_of,
     letters_in,
-    records_in,
 )
 from quorumlog.client.groups.letters.redriving import Redriver
 from quorumlog.client.groups.models import (
@@ -46,6 +42,7 @@ from quorumlog.client.groups.models import (
     StuckRecord,
     TopicPartition,
 )
+from quorumlog.client.groups.queue_admin import QueueAdmin
 from quorumlog.client.groups.shared import delete_shared, find_shared, list_shared
 from quorumlog.client.groups.skipping import request_skip
 from quorumlog.client.groups.stored import StoredGroup
@@ -78,13 +75,13 @@ from quorumlog.protocol.names import (
 )
 from quorumlog.protocol.stuck_records import Stuck
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
-from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.protocol.topic_id import text_of
 from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.tasks import gather
-from quorumlog.types import Start, count_without_losses, without_losses
+from quorumlog.types import Start
 
 Kind = Literal["consumer", "queue"]
 
@@ -104,25 +101,6 @@ class _BucketPatience:
     """
 
     is_over: bool = False
-
-
-class _DeadRange(NamedTuple):
-    """The dead letters that were not redriven, and the revision of the key that says so."""
-
-    source: Source
-    layout: TopicLayout
-    offsets: range
-    revision: int
-
-
-def _first_of(offsets: range, count: int | None, losses: Sequence[range]) -> range:
-    """The beginning of ``offsets`` with ``count`` that no recovery has skipped. None: all."""
-    if count is not None:
-        for part in without_losses(offsets, losses):
-            if count <= len(part):
-                return range(offsets.start, part.start + count)
-            count -= len(part)
-    return offsets
 
 
 def _place_of_letter(
@@ -192,6 +170,8 @@ class Group:
         partitions: list[GroupPartition] = []
         dead_letters = {}
         bucket = _BucketPatience()
+        for topic in stored.settings:
+            await self._queue(table, topic).name_stuck_letter(stored)
         for topic in sorted({source.topic for source in stored.positions}):
             layout = await self._services.find(topic)
             sources = [] if layout is None else sources_of(topic, layout)
@@ -202,17 +182,16 @@ class Group:
             for first in range(0, len(sources), PARALLEL_CALLS):
                 some = sources[first : first + PARALLEL_CALLS]
                 partitions += await gather(
-                    *(self._describe(kind, stored, layout, source, end, bucket) for source in some)
+                    *(self._describe(stored, layout, source, end, bucket) for source in some)
                 )
             if kind == "queue" and end is None:
-                dead_letters[topic] = await self._count_dead_letters(table, topic)
+                dead_letters[topic] = await self._queue(table, topic).count_letters()
             elif stored.has_letter_topic:
                 dead_letters[topic] = await self._count_tallies(stored.tallies.get(topic, {}))
         return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
 
     async def _describe(
         self,
-        kind: Kind,
         stored: StoredGroup,
         layout: TopicLayout,
         source: Source,
@@ -251,7 +230,7 @@ class Group:
             progress.delivered,
             waiting,
             is_blocked=is_blocked,
-            deleted=progress.deleted(unread.deleted) if kind == "consumer" else 0,
+            deleted=progress.deleted(unread.deleted, start),
             stuck=tuple(map(self._stuck_record, stored.stuck.get(source, ()))),
         )
 
@@ -468,27 +447,8 @@ class Group:
 
     # -- dead letters --------------------------------------------------------------------------
 
-    async def _dead_range(self, table: AsyncTable[bytes], topic: str) -> _DeadRange | None:
-        name = dead_letter_topic(topic, self.name)
-        layout = await self._services.find(name)
-        if layout is None:
-            return None
-        source = Source(name, first_group_of(layout.id), 0)
-        place = TopicPartition(name, 0)
-        entry = await table.get(f"{keys.REDRIVE}{source}")
-        redriven = 0 if entry is None else keys.number_of(entry.value) or 0
-        start = await self._services.offset(place, layout.id, "earliest")
-        end = await self._services.offset(place, layout.id, "latest")
-        offsets = range(max(start, redriven), end)
-        return _DeadRange(source, layout, offsets, entry.revision if entry else 0)
-
-    async def _count_dead_letters(self, table: AsyncTable[bytes], topic: str) -> int:
-        dead = await self._dead_range(table, topic)
-        if dead is None or not dead.offsets:
-            return 0
-        fetches = self._services.fetches
-        _, unread = await fetches.unread(dead.source.topic, 0, dead.offsets.start, dead.layout.id)
-        return unread.records
+    def _queue(self, table: AsyncTable[bytes], topic: str) -> QueueAdmin:
+        return QueueAdmin(self._services, table, self.name, topic)
 
     async def _count_tallies(self, tallies: Mapping[Source, Tally]) -> int:
         count = 0
@@ -540,13 +500,9 @@ class Group:
         services = self._services
         kind, table = await self._table_with_letters(topic)
         if kind == "queue":
-            if (dead := await self._dead_range(table, topic)) is not None:
-                offsets = range(max(dead.offsets.start, start), dead.offsets.stop)
-                async with aclosing(
-                    records_in(services, dead.source, dead.layout.id, offsets)
-                ) as records:
-                    async for record in records:
-                        yield None, letter_of(record)
+            async with aclosing(self._queue(table, topic).letters(start)) as letters:
+                async for letter in letters:
+                    yield None, letter
             return
         seen = SeenRecords()
         for found in await self._letter_ranges(table, topic, start, first):
@@ -627,8 +583,30 @@ class Group:
             layout = await self._services.readers.routes.layout_with(topic, partition)
         source = sources_of(topic, layout)[partition]
         if kind == "queue":
-            raise InvalidArgument("a queue cannot skip a job")
+            await self._table_with_letters(topic)
+            await self._queue(table, topic).skip(layout.id, partition, offset)
+            return True
         return await request_skip(self._services, table, self.name, source, layout.id, offset)
+
+    async def accept_loss(self, topic: str) -> int:
+        """Make a queue forget its jobs in ``topic`` that were deleted before they were finished,
+        and return their number. That ends the problem ``GroupOutOfRange``. Consumers can run.
+
+        Raises:
+            InvalidArgument: this is a consumer group, which needs a :meth:`reset` instead.
+        """
+        info = await self.describe()
+        partitions = [each for each in info.partitions if each.topic == topic]
+        if info.kind != "queue":
+            raise InvalidArgument(f"group {self.name!r} is not a queue: reset it instead")
+        if not partitions:
+            raise InvalidArgument(f"queue {self.name!r} does not read topic {topic!r}")
+        _, table = await self._table()
+        layout = await self._services.layout(topic)
+        for each in partitions:
+            if each.deleted:
+                await self._queue(table, topic).accept_loss(layout.id, each.partition)
+        return sum(each.deleted for each in partitions)
 
     async def _take_letters(
         self,
@@ -646,21 +624,10 @@ class Group:
         if kind == "consumer":
             redriver = Redriver(self._services, table, self.name, topic, discards=discards)
             return await (redriver.run(count) if place is None else redriver.take_one(*place))
-        if discards or place is not None:
-            raise InvalidArgument("a queue can only redrive its oldest dead letters")
-        while True:
-            dead = await self._dead_range(table, topic)
-            if dead is None or not dead.offsets:
-                return 0
-            losses = await self._services.fetches.lost_offsets(dead.source.topic, 0, dead.layout.id)
-            offsets = _first_of(dead.offsets, count, losses)
-            key = f"{keys.REDRIVE}{dead.source}"
-            transaction = table.transaction().if_revision(key, dead.revision)
-            if not dead.revision:  # the first redrive
-                transaction.put(position_key(dead.source), b"%d" % offsets.start)
-            with suppress(ComparisonFailed):  # another redrive was faster
-                await transaction.put(key, b"%d" % offsets.stop).commit()
-                return count_without_losses(offsets, losses)
+        queue = self._queue(table, topic)
+        if place is None:
+            return await queue.take(count, discards=discards)
+        return await queue.take_one(*place, discards=discards)
 
 
 class SyncGroup(Handle):
@@ -788,3 +755,12 @@ class SyncGroup(Handle):
             InvalidArgument: the record does not exist, or is finished.
         """
         return self._background.run(self._group.skip(topic, partition, offset))
+
+    def accept_loss(self, topic: str) -> int:
+        """Make a queue forget its jobs in ``topic`` that were deleted before they were finished,
+        and return their number. That ends the problem ``GroupOutOfRange``. Consumers can run.
+
+        Raises:
+            InvalidArgument: this is a consumer group, which needs a :meth:`reset` instead.
+        """
+        return self._background.run(self._group.accept_loss(topic))

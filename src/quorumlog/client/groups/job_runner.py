@@ -229,7 +229,7 @@ class JobRunner(Generic[J]):
             if judgement.ends_work:
                 return GIVEN_BACK
             self._postponed.note(where, raised)
-            return postponed(self._not_now_s(judgement, duration_s))
+            return postponed(self._not_now_s(judgement, duration_s), self._reason(job, error))
         describe = self._options.describe
         _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
         if self._is_cutting_off():

@@ -237,9 +237,9 @@ def released(delay_s: float, reason: str) -> Outcome:
     return Outcome(pb.Settlement.RELEASE, headers.delay_ms("delay_s", delay_s), _reason(reason))
 
 
-def postponed(delay_s: float) -> Outcome:
+def postponed(delay_s: float, reason: str = "") -> Outcome:
     """Deliver the job again after ``delay_s``, without counting this attempt."""
-    return Outcome(pb.Settlement.GIVE_BACK, headers.delay_ms("delay_s", delay_s))
+    return Outcome(pb.Settlement.GIVE_BACK, headers.delay_ms("delay_s", delay_s), _reason(reason))
 
 
 def rejected(reason: str) -> Outcome:

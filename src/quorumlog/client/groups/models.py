@@ -71,8 +71,9 @@ class GroupPartition:
             ``position`` on have to wait, even if they are due.
         deleted: in a consumer group, the number of offsets from ``position`` on that retention or
             ``delete_before`` has deleted. Unless it is 0, a member raises ``OffsetOutOfRange``.
+            In a queue, the jobs that were deleted before they were finished, until ``accept_loss``.
         stuck: up to five of the records that hold it up, the oldest first. In a consumer group,
-            only a member that runs ``work`` names them.
+            only a member that runs ``work`` names them. A queue names the first one.
     """
 
     topic: str

@@ -30,6 +30,8 @@ from quorumlog.protocol.group_letters import (
 )
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
+from quorumlog.protocol.pending_jobs import ATTEMPTS, CHUNK, HOLDER, PLACE, states_in
+from quorumlog.protocol.queue_notes import Failure, picked_in
 from quorumlog.protocol.stuck_records import Stuck, skip_key, stuck_in
 
 _PAGE_KEYS: Final = 1000
@@ -76,6 +78,8 @@ class StoredGroup:
         self._has_kafka_consumers = False
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
+        self._failures: dict[Source, Failure] = {}
+        self._queue_notes: dict[Source, list[str]] = {}
         self._finished_keys: list[str] = []
         self._skips: set[Source | None] = set()
         self._notes: list[Source] = []
@@ -128,6 +132,8 @@ class StoredGroup:
             self._add_stuck(entry)
         elif prefix == keys.SKIP:
             self._skips.add(source)
+        elif prefix in (keys.FAILED, keys.LOST, keys.PICKED) and source is not None:
+            self._add_queue_note(prefix, source, entry)
         elif prefix == keys.SETTINGS:
             self.settings.add(rest)
         elif prefix == keys.DEAD:
@@ -138,6 +144,16 @@ class StoredGroup:
             self._add_letter_key(prefix, entry)
         else:
             self._add_kafka_key(entry)
+
+    def _add_queue_note(self, prefix: str, source: Source, entry: Entry[bytes]) -> None:
+        progress = self._progress_of(source)
+        self._queue_notes.setdefault(source, []).append(entry.key)
+        if prefix == keys.LOST:
+            progress.lost = keys.number_of(entry.value[:_MAX_NUMBER_BYTES]) or 0
+        elif prefix == keys.PICKED:
+            progress.picked = picked_in(entry.value)
+        elif (failure := keys.decode(Failure, entry.value)) is not None:
+            self._failures[source] = failure
 
     def _add_letter_key(self, prefix: str, entry: Entry[bytes]) -> None:
         if prefix == keys.LETTER_TOPIC:
@@ -172,6 +188,17 @@ class StoredGroup:
             source, chunk = parsed
             self._progress_of(source).add_chunk(chunk, entry.value, self._tokens)
             self._chunks.setdefault(source, []).append(chunk)
+            failure = self._failures.get(source)
+            if failure is not None and failure.offset // CHUNK == chunk:
+                self._add_failed_job(source, failure, entry.value)
+
+    def _add_failed_job(self, source: Source, failure: Failure, chunk: bytes) -> None:
+        """A leader before release 0.8 leaves the note of a job that is finished."""
+        offset, since_ms, reason = failure
+        for state in states_in(chunk):
+            if state[PLACE] == offset % CHUNK:
+                attempts = max(state[ATTEMPTS] - bool(state[HOLDER]), 0)
+                self.stuck[source] = [Stuck(str(source), offset, attempts, since_ms, reason, False)]
 
     def _add_assignment(self, entry: Entry[bytes]) -> None:
         if parsed := keys.parse_seat_key(entry.key):
@@ -205,6 +232,7 @@ class StoredGroup:
     def unfinished_keys(self, source: Source) -> Iterator[str]:
         """The keys with which a queue knows its unfinished records in a partition, and the
         requests to skip some."""
+        yield from self._queue_notes.get(source, ())
         if source in self._skips:
             yield skip_key(source)
         yield from (f"{keys.PENDING}{source}/{chunk}" for chunk in self._chunks.get(source, ()))

@@ -587,7 +587,7 @@ def _group_out_of_range(node: NodeFacts) -> Iterator[Finding]:
         describe = command_line("quorumlog group describe {}", group)
         yield _of_reader(
             f"records of {topic} were deleted before group {_shortened(group)} has read them",
-            f"Run the reset that `{describe}` shows, or delete the group if it is not used.",
+            f"Run the command that `{describe}` shows, or delete the group if it is not used.",
             node,
             group,
             topic,

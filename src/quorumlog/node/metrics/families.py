@@ -391,7 +391,7 @@ LAG_SECONDS = _gauge(
 )
 GROUP_DELETED = _gauge(
     "quorumlog_group_deleted_records",
-    "Offsets that were deleted before the consumer group has committed them. They are no lag.",
+    "Records that were deleted before the group or queue has finished them.",
     *_GROUP,
 )
 MEMBERS = _gauge(

@@ -41,6 +41,7 @@ from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import Tally
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS, dead_letter_topic
+from quorumlog.protocol.queue_notes import count_picked
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -65,7 +66,7 @@ class _Lag:
         delivered, waiting: the unfinished records of a queue that are with a consumer, and that are
             not.
         blocked: the partitions in which a queue hands out no later records.
-        deleted: the offsets that a consumer group can no longer read. A queue skips them.
+        deleted: the records that were deleted before they were finished.
         unmeasured: the partitions whose leaders have not answered.
     """
 
@@ -94,15 +95,15 @@ class _Lag:
         self.waiting += progress.pending - progress.delivered
         # A queue at its limit blocks a partition only if that has further records.
         self.blocked += progress.is_blocked and records > progress.pending
-        if not self.is_queue:
-            self.deleted += progress.deleted(backlog.deleted_from(progress.position))
+        self.deleted += progress.deleted(backlog.deleted_from(progress.position), backlog.start)
 
     def add_redriven(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         self.seconds = max(self.seconds, backlog.age_ms / 1000)
 
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""
-        self.dead_letters = unread
+        first = max(backlog.start, progress.end or 0)
+        self.dead_letters = max(unread - count_picked(progress.picked, first), 0)
 
     def add_tally(
         self, progress: PartitionProgress, backlog: Backlog, unread: int, *, tally: Tally

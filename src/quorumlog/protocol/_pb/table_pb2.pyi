@@ -542,6 +542,50 @@ class SettleResponse(_message.Message):
     topic_id: int
     def __init__(self, topic_id: _Optional[int] = ...) -> None: ...
 
+class AlterQueueRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "topic", "action", "in_dead_letters", "records_id", "partition", "offset", "count")
+    class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        ACTION_UNSPECIFIED: _ClassVar[AlterQueueRequest.Action]
+        ACTION_SKIP: _ClassVar[AlterQueueRequest.Action]
+        ACTION_REDRIVE: _ClassVar[AlterQueueRequest.Action]
+        ACTION_DISCARD: _ClassVar[AlterQueueRequest.Action]
+        ACTION_ACCEPT_LOSS: _ClassVar[AlterQueueRequest.Action]
+    ACTION_UNSPECIFIED: AlterQueueRequest.Action
+    ACTION_SKIP: AlterQueueRequest.Action
+    ACTION_REDRIVE: AlterQueueRequest.Action
+    ACTION_DISCARD: AlterQueueRequest.Action
+    ACTION_ACCEPT_LOSS: AlterQueueRequest.Action
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    IN_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_ID_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    topic: str
+    action: AlterQueueRequest.Action
+    in_dead_letters: bool
+    records_id: int
+    partition: int
+    offset: int
+    count: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., topic: _Optional[str] = ..., action: _Optional[_Union[AlterQueueRequest.Action, str]] = ..., in_dead_letters: bool = ..., records_id: _Optional[int] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
+
+class AlterQueueResponse(_message.Message):
+    __slots__ = ("topic_id", "is_changed")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_CHANGED_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    is_changed: bool
+    def __init__(self, topic_id: _Optional[int] = ..., is_changed: bool = ...) -> None: ...
+
 class SharedGroupRequest(_message.Message):
     __slots__ = ("table", "topic_id", "direct")
     TABLE_FIELD_NUMBER: _ClassVar[int]

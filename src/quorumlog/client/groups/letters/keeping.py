@@ -85,6 +85,7 @@ async def keep_queue_progress(
                 progress = stored.progress[dead]
                 start = min(progress.oldest, end)
                 has_later = min(progress.position, end) - start > progress.pending
+                has_later |= any(each.stop > start for each in progress.picked)
                 await _keep(services, group, topic, dead, start, has_later=has_later)
 
 

@@ -135,7 +135,10 @@ function stuckNotices(group) {
 function outOfRangeNotice(group) {
   const deleted = deletedRecords(group);
   const loss = `The group has lost ${plural(deleted, "unread record")} to retention or a deletion.`;
-  const remedy = "Stop its members, and reset each partition that is out of range to Oldest.";
+  const remedy =
+    group.kind === "queue"
+      ? "To accept that, run the command quorumlog queue accept-loss."
+      : "Stop its members, and reset each partition that is out of range to Oldest.";
   return deleted > 0 && notice("warning", `${loss} ${remedy}`);
 }
 
