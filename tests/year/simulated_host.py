@@ -251,11 +251,16 @@ class _Server(server.NodeServer):
         async def nothing(*_: object) -> None:
             pass
 
+        def serve(*_: object, **options: object) -> None:
+            pass
+
         grpc_server = SimpleNamespace(
             add_generic_rpc_handlers=lambda *_: None, add_registered_method_handlers=lambda *_: None
         )
         super().__init__(
-            SimpleNamespace(port=0, inner_ports=(), server=grpc_server, start=nothing, stop=nothing)
+            SimpleNamespace(
+                port=0, inner_ports=(), server=grpc_server, serve=serve, start=nothing, stop=nothing
+            )
         )
         self._address = address
 
