@@ -267,6 +267,10 @@ scale: setup ## Simulate a large cluster, and measure what its metadata costs: N
 stalls: setup ## Measure how long clients stall when their leader fails, in network namespaces (needs root)
 	PYTHONPATH=src:tests $(BIN)/python -m support.faults.stalls
 
+.PHONY: flood
+flood: setup ## Flood three nodes for a minute, and check that leaders stay and clients get through: PROXY="HAProxy, TCP"
+	PYTHONPATH=src:tests $(BIN)/python -m support.faults.flood $(if $(PROXY),--proxy "$(PROXY)")
+
 .PHONY: gossip
 gossip: SEEDS = 3
 gossip: setup ## Measure gossip in virtual time, tables and plot: SEEDS=3 SIZES=3,5,10,25,50,100,200 HOURS=1 JOBS=2

@@ -34,7 +34,7 @@ def _get(number: int) -> Message:
     return table_pb2.GetRequest(table=TABLE, keys=[f"key-{number % KEYS}"])
 
 
-def _kind(
+def kind_of(
     name: str,
     path: str,
     request_of: Callable[[int], Message],
@@ -66,8 +66,8 @@ def _kind(
 
 
 KINDS: Final = (
-    _kind("append", "/quorumlog.v1.Records/Append", _append, has_curve=True),
-    _kind("append-events", "/quorumlog.v1.EventService/AppendEvents", _append_events),
-    _kind("read-events", "/quorumlog.v1.EventService/ReadEvents", _read_events, is_stream=True),
-    _kind("get", "/quorumlog.tables.v1.Tables/Get", _get),
+    kind_of("append", "/quorumlog.v1.Records/Append", _append, has_curve=True),
+    kind_of("append-events", "/quorumlog.v1.EventService/AppendEvents", _append_events),
+    kind_of("read-events", "/quorumlog.v1.EventService/ReadEvents", _read_events, is_stream=True),
+    kind_of("get", "/quorumlog.tables.v1.Tables/Get", _get),
 )
