@@ -9,7 +9,8 @@ from quorumlog import types
 from quorumlog.broker.limits import Limits
 from quorumlog.client import defaults
 from quorumlog.client.consuming import budget, topic_finder
-from quorumlog.client.groups.letters import redriving
+from quorumlog.client.groups import stuck
+from quorumlog.client.groups.letters import redriving, writing
 from quorumlog.client.producing import deduplication
 from quorumlog.eventstore import limits as events
 from quorumlog.eventstore.aggregates import cache
@@ -25,7 +26,7 @@ from quorumlog.log.format import batch
 from quorumlog.metadata import deleted, model, permissions, quotas
 from quorumlog.node.metrics import limit_use
 from quorumlog.partition import client_state, producer_snapshot, transaction_values
-from quorumlog.protocol import names, queue_notes, topic_config
+from quorumlog.protocol import group_letters, names, queue_notes, stuck_records, topic_config
 from quorumlog.protocol import table_limits as tables
 from quorumlog.replicated import machine
 from quorumlog.replicated import state as requests
@@ -81,6 +82,16 @@ CONSTANTS: dict[str, list[float]] = {
     "redriven, unfinished records of a consumer group": [
         redriving.MAX_REDRIVEN,
         redriving.MAX_KEYS,
+    ],
+    "dead letters that are redriven or discarded out of their order": [group_letters.MAX_COPIES],
+    "killed writers of dead letters, and seeks back in a partition": [
+        writing.MAX_WRITERS,
+        group_letters.MAX_REPEATS,
+    ],
+    "stuck records of a consumer group": [
+        stuck_records.MAX_STUCK,
+        stuck._MAX_NAMED,
+        stuck_records.MAX_SKIPS,
     ],
     "id for `append_once`": [deduplication.MAX_ID_BYTES],
     "command or result of a state machine": [machine.MAX_COMMAND_BYTES],

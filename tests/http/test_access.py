@@ -43,6 +43,10 @@ async def operator(node):
         await client.table("x").put("k", b"v")
         async with client.queue("t", "g") as queue:
             await (await anext(aiter(queue))).reject("bad")
+            await client.append_keyed("t", [(b"other", b"v")])
+            await (await anext(aiter(queue))).reject("bad")
+        async with client.consumer("t", group="c") as consumer:
+            await consumer.open()
         token = await turn_on(client)
     async with AsyncClient(node.address, token=token) as client:
         yield client
@@ -89,7 +93,18 @@ NEEDS = {
     "list_groups": ("GET /groups", b""),
     "describe_group": ("GET /groups/g", b"", READ_G, READ_T, ("describe", DEAD)),
     "list_dead_letters": ("GET /groups/g/dead-letters?topic=t", b"", READ_G, ("read", DEAD)),
-    "redrive": ("POST /groups/g/redrive", {"topic": "t"}, READ_G, WRITE_G, ("describe", DEAD)),
+    "redrive": (
+        *("POST /groups/g/redrive", {"topic": "t", "count": 1}),
+        *(READ_G, WRITE_G, ("describe", DEAD)),
+    ),
+    "discard_dead_letters": (
+        *("POST /groups/g/discard", {"topic": "t"}),
+        *(READ_G, WRITE_G, ("describe", DEAD)),
+    ),
+    "skip_record": (
+        *("POST /groups/c/skip", {"topic": "t", "partition": 0, "offset": 0}),
+        *(("read", "group:c"), ("write", "group:c"), DESCRIBE_T),
+    ),
     "reset_group": ("POST /groups/g/reset", {"topic": "t", "to": 0}, READ_G, WRITE_G, DESCRIBE_T),
     "drop_topic": ("DELETE /groups/g/topics/t", b"", READ_G, WRITE_G),
     "delete_group": ("DELETE /groups/g", b"", READ_G, WRITE_G, ("manage", "group:g")),
@@ -141,7 +156,7 @@ async def test_each_route_needs_its_permissions_and_no_others(node, operator):
     token = await permissions.create_token("user")
     user, anonymous, forged = (Api(node.http_address, token=t) for t in (token, "", token + "0"))
     held = await operator.table("x").lock("a").acquire()
-    while not (await operator.group("g").describe()).dead_letters["t"]:
+    while (await operator.group("g").describe()).dead_letters["t"] < 2:
         pass
     for name, (_, _, *needs) in NEEDS.items():
         assert await status(forged, name) == 401, name

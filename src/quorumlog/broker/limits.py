@@ -20,7 +20,6 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.records import check_records, parse_body
-from quorumlog.protocol.job_headers import ORIGIN_TOPIC
 from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_RECORD_BYTES
 
@@ -115,6 +114,8 @@ class Limits:
         try:
             check(self.max_record_bytes, body_limit_bytes=self.max_batch_bytes)
         except RecordTooLarge:
+            from quorumlog.protocol.job_headers import ORIGIN_TOPIC
+
             # Any record that a topic has accepted must fit, with the headers of a dead letter.
             body = decompress(batch.body, batch.codec, self.max_batch_bytes)
             for record in parse_body(body).records:

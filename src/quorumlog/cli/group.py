@@ -129,9 +129,9 @@ def _print_stuck(info: "GroupInfo") -> None:
             f"{escaped(record.reason)}"
         )
     for partition, record in stuck[:1]:
-        place = ["--partition", str(partition.partition), "--offset", str(record.offset)]
         command = command_line(
-            "quorumlog group skip {} --topic {}", info.name, partition.topic, options=place
+            "quorumlog group skip {} --topic {} --partition {} --offset {}",
+            *(info.name, partition.topic, str(partition.partition), str(record.offset)),
         )
         print(f"to give up a record that can never succeed, run `{command}`")
 

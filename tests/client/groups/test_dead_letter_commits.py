@@ -214,9 +214,10 @@ async def test_a_redriven_record_says_so_and_is_otherwise_the_same(cluster, clie
 @on_nodes(1)
 async def test_a_redriven_job_says_so(cluster, client):
     await fill(client, "in", 1, 1)
-    async with client.queue("in", group="g") as queue:
+    async with client.queue("in", group="g", codec=JSON) as queue:
         for is_redriven in (False, True):
             job = await queue.get(10)
+            assert job.value == 0
             assert job.is_redriven == job.record.is_redriven == is_redriven
             await job.reject("no")
             await asyncio.sleep(1)

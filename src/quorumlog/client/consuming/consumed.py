@@ -294,7 +294,7 @@ def _decoded(
         value = None if record.value is None else codec.decode(record.value)
     kind: type[ConsumedRecord[Any]] = type(record)
     decoded = tuple.__new__(kind, (record.offset, value) + record[2:])  # noqa: RUF005  # faster
-    if kind is not ConsumedRecord:
+    if kind is not ConsumedRecord and given_time_ms(record) is not None:
         decoded.__dict__ = record.__dict__  # the event time
     return decoded
 

@@ -144,8 +144,10 @@ async def check_stored_offset(
                     elif record.offset in skipped:
                         unhandled.add(record.offset)
     if follows_redriven and len(unhandled) < len(skipped):
-        options = ["--partition", str(origin.partition), "--to", str(skipped.start)]
-        reset = command_line("quorumlog group reset {} --topic {}", group, topic, options=options)
+        reset = command_line(
+            "quorumlog group reset {} --topic {} --partition {} --to {}",
+            *(group, topic, str(origin.partition), str(skipped.start)),
+        )
         raise UnsafeChange(
             f"`on_assigned` seeks to offset {skipped.start} of {topic}/{origin.partition}, which "
             f"follows a redriven record, but group {group!r} has finished the records before "
