@@ -280,10 +280,10 @@ class SimLoop(asyncio.BaseEventLoop):
     ) -> SimTask:
         """A task factory cannot create a ``SimTask``. Any factory stands for the eager one."""
         eager = {} if self.get_task_factory() is None else {"eager_start": True}
-        return self._new_task(coro, name, context=context, **eager)
+        return self.new_task(coro, name, context=context, **eager)
 
-    def _new_task(
-        self, work: Coroutine[Any, Any, Any], name: str | None, **options: Any
+    def new_task(
+        self, work: Coroutine[Any, Any, Any], name: str | None = None, **options: Any
     ) -> SimTask:
         self._task_count += 1
         number = self._task_count
@@ -319,7 +319,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def spawn(self, process: Process, work: Coroutine[Any, Any, Any], name: str) -> SimTask:
         """Run ``work`` as a task of ``process``. If it fails, the run fails."""
         # Never eager, because the process may be paused.
-        task = self._new_task(work, f"{process.name}/{name}", context=process.context())
+        task = self.new_task(work, f"{process.name}/{name}", context=process.context())
         task.add_done_callback(self._spawned_ended)
         return task
 

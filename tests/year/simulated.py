@@ -236,7 +236,7 @@ class SimulatedWorld:
 
     def _run_for_command(self, main: Coroutine[Any, Any, Any]) -> Any:
         """In the thread of a command: let the simulation run until ``main`` has ended."""
-        task = self.loop.create_task(main)
+        task = self.loop.new_task(main)  # an eager task would need the thread of the loop
         while not task.done():
             _COMMAND.get().sleep(_POLL_S)
         return task.result()
