@@ -318,6 +318,17 @@ def test_a_stuck_record_is_described_skipped_redriven_and_discarded(cli: Cli, cl
     assert json.loads(cli("dead-letters discard holding --topic held --json").out)["discarded"] == 1
 
 
+@pytest.mark.filterwarnings("always::RuntimeWarning")
+def test_a_deletion_names_the_dead_letters_that_may_count_again(cli: Cli, client: Client):
+    fill(client, "twice", [b"1", b"2"])
+    with client.consumer("twice", group="gone", follow=False) as consumer:
+        consumer.work(lambda record: 1 / 0, dead_letter_topic="twice-bad")
+    client.group("gone").discard_dead_letters("twice", partition=0, offset=1)
+    outcome = cli("group delete gone")
+    assert "twice-bad/0 from offset 0 on may count again" in outcome.err
+    assert "RuntimeWarning" not in outcome.err
+
+
 def test_dead_letters_are_listed_safely_and_redriven(cli: Cli, client: Client) -> None:
     fill(client, "d", [b"\x1b[2J\xff\n", b"x" * 200])
     with client.producer("d") as producer:

@@ -34,11 +34,14 @@ cluster settings
 cluster status
 cluster transfer t 0
 consume t
+dead-letters discard g --topic t --yes
 dead-letters list g --topic t
 dead-letters redrive g --topic t
 debug bundle ../bundle.zip
 elect e
 group delete g --yes
+group skip g --topic t --partition 0 --offset 0
+queue accept-loss g --topic t
 group describe g
 group drop-topic g --topic t --yes
 group list

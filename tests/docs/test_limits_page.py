@@ -84,7 +84,7 @@ CONSTANTS: dict[str, list[float]] = {
         redriving.MAX_KEYS,
     ],
     "dead letters that are redriven or discarded out of their order": [group_letters.MAX_COPIES],
-    "killed writers of dead letters, and seeks back in a partition": [
+    "killed writers of dead letters, and replays of a partition": [
         writing.MAX_WRITERS,
         group_letters.MAX_REPEATS,
     ],

@@ -27,9 +27,9 @@ _VALUES: Final = (
     letters.Tally(1, 5, 2, [3]),
     letters.Redrive("d", 4, 0, [1, 2]),
     letters.OpenRound(7, 2),
-    letters.Repeats(["t/3/1"], [5], [2]),
+    letters.Marks(9, 77, 3, 4, ["t/3/1"], [5], [2], [7]),
     stuck.Stuck("t/3/1", 4, 1, 99, "no", True),
-    stuck._Skips([4]),
+    stuck._Skips([4], [2]),
 )
 
 _OF_TRANSACTIONS = (
@@ -64,8 +64,10 @@ def _check_value(data: bytes) -> None:
     ranges = decode_ranges(data, 3)
     expect(decode_ranges(encode_ranges(ranges, 3), 3) == ranges, "finished ranges are read back")
     expect(not ranges.covers(2), "finished ranges are above their position")
-    repeats = letters.repeats_in(data).with_repetition(_SOURCE, 9, 4)
-    expect(repeats.covers(_SOURCE, 8, 4), "a repetition ends its dead letters")
+    marks = keys.decode(letters.Marks, data) or letters.NO_MARKS
+    if len(marks.ends) < letters.MAX_REPEATS:
+        repeated = marks.with_repeated(_SOURCE, 9, range(4, 6))
+        expect(repeated.has_ended(_SOURCE, 8, 4), "a repetition ends its dead letters")
     reported = stuck.stuck_in(data)
     expect(stuck.stuck_in(stuck.encode_stuck(reported)) == reported, "stuck records are read back")
     found = [
@@ -80,7 +82,7 @@ def _check_value(data: bytes) -> None:
             keys.decode(letters.Tally, data),
             keys.decode(letters.Redrive, data),
             keys.decode(letters.OpenRound, data),
-            keys.decode(letters.Repeats, data),
+            keys.decode(letters.Marks, data),
             keys.decode(stuck.Stuck, data),
             keys.decode(stuck._Skips, data),
             keys.decode(Entry, data),

@@ -116,17 +116,15 @@ def test_release_0_7_keeps_the_new_keys_and_omits_what_was_discarded(tmp_path):
         client.create_topic("t")
         client.append_at("t", 0, 0, [b""] * 3)
         group = client.group("g")
-        for _ in range(2):
-            with client.consumer("t", group="g", follow=False) as consumer:
-                consumer.work(reject, dead_letter_topic="dead")
-            group.reset("t", "latest")
+        with client.consumer("t", group="g", follow=False) as consumer:
+            consumer.work(reject, dead_letter_topic="dead")
         group.discard_dead_letters("t", partition=0, offset=1)
         client.append_at("t", 0, 3, [b""])
         group.skip("t", 0, 3)
         for key, value in new_keys.items():  # those of a member that was killed
             client.table("quorumlog-group.g").put(key, value)
         before = keys_of(client)
-    assert before > {"checks-ranges", "letter-round", "repeated", "skip", "stuck", "went-back"}
+    assert before > {"checks-ranges", "letter-round", "letter-marks", "skip", "stuck"}
     environment = os.environ | {"PYTHONPATH": str(source_of(RELEASE_0_7))}
     output = subprocess.check_output([sys.executable, "-c", REDRIVE_ALL, address], env=environment)
     counted, redriven, *offsets = map(int, output.split())

@@ -44,8 +44,8 @@ from upgrade.release import (
 
 IGNORED_BY_RELEASE_0_7 = {
     *("key failed/", "key lost/", "key picked/"),  # test_queue_changes.py
-    *("key checks-ranges", "key letter-round/", "key repeated/"),  # test_dead_letters.py
-    *("key skip/", "key stuck/", "key went-back/"),
+    *("key checks-ranges", "key letter-round/", "key letter-marks/"),  # test_dead_letters.py
+    *("key skip/", "key stuck/"),
 }
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""

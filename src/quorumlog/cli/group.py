@@ -5,14 +5,16 @@ group has given up after its last attempt. To *redrive* one is to deliver it aga
 """
 
 import sys
-from contextlib import aclosing
+import warnings
+from collections.abc import Iterator
+from contextlib import aclosing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import plural, print_json, print_table
+from quorumlog.cli.output import plural, print_json, print_note, print_table
 from quorumlog.cli.positions import parse_start
 from quorumlog.client.reports.documents import (
     dead_letter_document,
@@ -41,7 +43,7 @@ _offset_option = partial(click.option, "--offset", type=click.IntRange(0), metav
 
 @click.group()
 def group() -> None:
-    """Show, reset and delete consumer groups and queues, and skip their records."""
+    """Show, reset and delete consumer groups and queues."""
 
 
 @group.command("list")
@@ -234,6 +236,14 @@ def skip(context: CliContext, name: str, topic: str, partition: int, offset: int
         )
 
 
+@contextmanager
+def _warnings_as_notes(context: CliContext) -> Iterator[None]:
+    with warnings.catch_warnings(record=True) as caught:
+        yield
+    for each in caught:
+        print_note(str(each.message), context.json)
+
+
 @group.command("drop-topic")
 @_group_argument
 @_topic_option
@@ -251,7 +261,8 @@ def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
             f"Delete the committed offsets of group {escaped(name)} in topic {escaped(topic)}?"
         )
         click.confirm(question, abort=True, err=True)
-    with_client(context, lambda client: client.group(name).drop_topic(topic))
+    with _warnings_as_notes(context):
+        with_client(context, lambda client: client.group(name).drop_topic(topic))
     if context.json:
         print_json({"group": name, "dropped": topic})
     else:
@@ -272,7 +283,8 @@ def delete(context: CliContext, name: str, yes: bool) -> None:
         click.confirm(
             f"Delete the group {escaped(name)} and its committed offsets?", abort=True, err=True
         )
-    with_client(context, lambda client: client.group(name).delete())
+    with _warnings_as_notes(context):
+        with_client(context, lambda client: client.group(name).delete())
     if context.json:
         print_json({"deleted": name})
     else:
@@ -321,7 +333,7 @@ def accept_loss(context: CliContext, name: str, topic: str) -> None:
 
 @click.group("dead-letters")
 def dead_letters() -> None:
-    """List, redrive and discard the dead letters of a group or queue."""
+    """List, redrive and discard dead letters."""
 
 
 @dead_letters.command("list")
@@ -393,6 +405,16 @@ def redrive(
         print_json({"group": name, "topic": topic, "redriven": redriven})
     else:
         print(f"redrove {plural(redriven, 'dead letter')}")
+        _explain_miss(redriven, offset)
+
+
+def _explain_miss(count: int, offset: int | None) -> None:
+    if offset is not None and not count:
+        print_note(
+            "this record has no dead letter. If it is redriven and stuck, `group skip` makes it "
+            "a dead letter again",
+            as_json=False,
+        )
 
 
 @dead_letters.command()
@@ -431,3 +453,4 @@ def discard(
         print_json({"group": name, "topic": topic, "discarded": discarded})
     else:
         print(f"discarded {plural(discarded, 'dead letter')}")
+        _explain_miss(discarded, offset)

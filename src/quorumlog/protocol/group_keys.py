@@ -18,8 +18,7 @@ key                                 value
 ``letters/`` topic ``/`` source     :class:`~quorumlog.protocol.group_letters.Tally`
 ``redriven/`` source ``/`` order    :class:`~quorumlog.protocol.group_letters.Redrive`
 ``letter-round/`` writer            :class:`~quorumlog.protocol.group_letters.OpenRound`
-``repeated/`` source                :class:`~quorumlog.protocol.group_letters.Repeats`
-``went-back/`` source               empty. ``repeated/`` does not have the last reset yet
+``letter-marks/`` source            :class:`~quorumlog.protocol.group_letters.Marks`
 ``stuck/`` token                    what holds it up: :mod:`quorumlog.protocol.stuck_records`
 ``skip/`` source                    the offsets that an operator wants skipped
 ``checks-ranges``                   empty. A :class:`CheckingMember` has joined
@@ -71,8 +70,7 @@ LETTER_TOPIC: Final = "letter-topic/"
 LETTERS: Final = "letters/"
 REDRIVEN: Final = "redriven/"
 LETTER_ROUND: Final = "letter-round/"
-REPEATED: Final = "repeated/"
-WENT_BACK: Final = "went-back/"
+LETTER_MARKS: Final = "letter-marks/"
 FINISHED: Final = "finished/"
 STUCK: Final = "stuck/"
 SKIP: Final = "skip/"
@@ -100,7 +98,7 @@ RESET: Final = "reset"
 _OF_TOPICS: Final = (
     *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
     *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED, FAILED, LOST, PICKED),
-    *(LETTERS, REDRIVEN, REPEATED, WENT_BACK, SKIP),
+    *(LETTERS, REDRIVEN, LETTER_MARKS, SKIP),
 )
 """The keys with a group's progress in the topic whose name follows."""
 

@@ -4,6 +4,8 @@ The *origin* of a dead letter is where its record was first. ``dead`` is a parti
 dead-letter topic. docs/design/tables-and-groups.md explains the design.
 """
 
+from collections.abc import Iterator
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from quorumlog.protocol import group_keys as keys
@@ -12,7 +14,7 @@ from quorumlog.protocol.group_keys import Source
 WAKE: Final = "redrive"
 """The key of a seat that tells its member of a redrive, or of a record to skip."""
 MAX_COPIES: Final = 10_000
-MAX_REPEATS: Final = 200
+MAX_REPEATS: Final = 100
 
 
 class LetterTopic(NamedTuple):
@@ -88,49 +90,68 @@ class Stamp(NamedTuple):
         return None if round is None or number is None else Stamp(writer, round, number)
 
 
-class Repeats(NamedTuple):
-    """The times at which a group has gone back in a partition, with an item in each list.
+class Marks(NamedTuple):
+    """What the owners of a partition know of its dead letters. Its commits store this.
 
-    In the partition ``dead``, the dead letters before ``end`` no longer count if the offset of
-    their record is at least ``offset``.
+    Attributes:
+        end: no record from this offset on has a dead letter.
+        time_ms: none that has one was appended later.
+        after_redriven, redriven_end: the offsets after the last and after the highest redriven
+            record that a handler has finished, or 0.
+        dead, ends, starts, stops: an item for each time that the group has finished the records
+            from ``start`` to ``stop`` again. Their dead letters before ``end`` in the partition
+            ``dead`` no longer count.
     """
 
+    end: int
+    time_ms: int
+    after_redriven: int
+    redriven_end: int
     dead: list[str]
     ends: list[int]
-    offsets: list[int]
+    starts: list[int]
+    stops: list[int]
 
-    def covers(self, dead: Source, letter_offset: int, record_offset: int) -> bool:
+    def has_ended(self, dead: Source, letter_offset: int, record_offset: int) -> bool:
         return any(
-            letter_offset < end and record_offset >= offset and name == str(dead)
-            for name, end, offset in zip(*self, strict=False)
+            letter_offset < end and start <= record_offset < stop and name == str(dead)
+            for name, end, start, stop in self._repeated()
         )
 
-    def with_repetition(self, dead: Source, end: int, offset: int) -> "Repeats":
-        if self.covers(dead, end - 1, offset):
-            return self
-        kept = [
-            (name, its_end, its_offset)
-            for name, its_end, its_offset in zip(*self, strict=False)
-            if name != str(dead) or its_offset < offset
-        ]
-        newest = [*kept, (str(dead), end, offset)][-MAX_REPEATS:]
-        return Repeats(*map(list, zip(*newest, strict=True)))
+    def with_letter(self, offset: int, time_ms: int) -> "Marks":
+        return self._replace(end=max(self.end, offset + 1), time_ms=max(self.time_ms, time_ms))
+
+    def with_redriven(self, offset: int) -> "Marks":
+        highest = max(self.redriven_end, offset + 1)
+        return self._replace(after_redriven=offset + 1, redriven_end=highest)
+
+    def with_repeated(self, dead: Source, end: int, offsets: range) -> "Marks":
+        kept, start, stop = [], offsets.start, offsets.stop
+        for each in self._repeated():
+            its_dead, its_end, its_start, its_stop = each
+            if its_dead != str(dead) or its_end > end or its_stop < start or its_start > stop:
+                kept.append(each)
+            elif its_end == end:
+                start, stop = min(start, its_start), max(stop, its_stop)
+            elif its_start < start or its_stop > stop:
+                kept.append(each)
+        newest = sorted([*kept, (str(dead), end, start, stop)], key=itemgetter(1))[-MAX_REPEATS:]
+        names, ends, starts, stops = map(list, zip(*newest, strict=True))
+        return self._replace(dead=names, ends=ends, starts=starts, stops=stops)
+
+    def _repeated(self) -> Iterator[tuple[str, int, int, int]]:
+        return zip(self.dead, self.ends, self.starts, self.stops, strict=False)
+
+
+NO_MARKS: Final = Marks(0, 0, 0, 0, [], [], [], [])
 
 
 def round_key(writer: str) -> str:
     return f"{keys.LETTER_ROUND}{writer}"
 
 
-def repeats_key(origin: Source) -> str:
-    return f"{keys.REPEATED}{origin}"
-
-
-def went_back_key(origin: Source) -> str:
-    return f"{keys.WENT_BACK}{origin}"
-
-
-def repeats_in(value: bytes | None) -> Repeats:
-    return keys.decode(Repeats, value) or Repeats([], [], [])
+def marks_key(origin: Source) -> str:
+    return f"{keys.LETTER_MARKS}{origin}"
 
 
 def tally_in(value: bytes | None) -> Tally:

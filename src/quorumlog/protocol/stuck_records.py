@@ -1,7 +1,7 @@
 """The keys with which the members of a consumer group name the records that hold them up, and with
 which an operator has one skipped (:mod:`.group_keys` has the others)."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from quorumlog.protocol import group_keys as keys
@@ -11,6 +11,8 @@ MAX_STUCK: Final = 5
 """The records that are named for one partition."""
 MAX_SKIPS: Final = 1000
 """The requests that can wait for one partition."""
+SKIP_TTL_S: Final = 86_400
+"""A forgotten request must not take a record out of a replay."""
 
 
 class Stuck(NamedTuple):
@@ -27,6 +29,14 @@ class Stuck(NamedTuple):
 
 class _Skips(NamedTuple):
     offsets: list[int]
+    redriven: list[int]
+
+
+class Skip(NamedTuple):
+    """A request for one delivery of a record: the ordinary one, or a redriven one."""
+
+    offset: int
+    is_redriven: bool
 
 
 def stuck_key(token: int) -> str:
@@ -45,10 +55,11 @@ def skip_key(source: Source) -> str:
     return f"{keys.SKIP}{source}"
 
 
-def encode_skips(offsets: Iterable[int]) -> bytes:
-    return keys.encode(_Skips(sorted(offsets)))
+def encode_skips(skips: Collection[Skip]) -> bytes:
+    offsets = sorted(each.offset for each in skips if not each.is_redriven)
+    return keys.encode(_Skips(offsets, sorted(each.offset for each in skips if each.is_redriven)))
 
 
-def skips_in(value: bytes | None) -> set[int]:
-    skips = keys.decode(_Skips, value)
-    return set() if skips is None else set(skips.offsets)
+def skips_in(value: bytes | None) -> set[Skip]:
+    offsets, redriven = keys.decode(_Skips, value) or ([], [])
+    return {Skip(each, False) for each in offsets} | {Skip(each, True) for each in redriven}

@@ -1,4 +1,4 @@
-"""A dead letter counts from the commit that passes its record, until the group goes back to it."""
+"""A dead letter counts from the commit that passes its record."""
 
 import asyncio
 import pickle
@@ -8,14 +8,15 @@ from contextlib import suppress
 
 import pytest
 
-from quorumlog import JSON, OffsetOutOfRange, RecordTooLarge, Reject, Unavailable, UnsafeChange
+from quorumlog import JSON, RecordTooLarge, Reject, Unavailable
 from quorumlog.client.groups.letters import writing
+from quorumlog.client.groups.letters.counting import LetterCounter
 from quorumlog.client.groups.member import Member
 from quorumlog.protocol import group_keys as keys
 from quorumlog.types import MAX_RECORD_BYTES, RecordData
 from support.coordinators import on_nodes
 from support.group_members import fail_leader, fill, in_process, positions, records_of, send
-from support.group_work import failing_at, figures, listed, offsets_of, reject, run, working
+from support.group_work import failing_at, listed, offsets_of, reject, run, working
 from support.waiting import until
 
 
@@ -160,29 +161,63 @@ async def test_kills_and_redrives_leave_each_input_with_one_output(cluster, clie
     assert outputs == {b"%d/%d" % (at, each): 1 for at in range(2) for each in range(count)}
 
 
+@pytest.mark.parametrize("cause", ["seek", "cancellation"])
 @on_nodes(1)
-async def test_the_work_after_a_reset_ends_the_dead_letters_that_it_repeats(cluster, client):
-    await fill(client, "in", 1, 5)
-    await run(client, failing_at(0, 2, 4))
-    group = client.group("g")
-    for start in ("earliest", "latest"):
-        await group.reset("in", start)
-    assert (await run(client), await listed(client)) == ([], [0, 2, 4])
-    await group.reset("in", 1)
-    assert offsets_of(await run(client, failing_at(4))) == [1, 2, 3, 4]
-    assert (await run(client), await listed(client)) == ([], [0, 4])
+async def test_a_round_that_a_running_member_abandons_holds_up_no_redrive(
+    cluster, client, monkeypatch, cause
+):
+    await fill(client, "in", 1, 2)
+    place_of = LetterCounter.place_of
+
+    async def late(*arguments):
+        await asyncio.sleep(2)
+        return await place_of(*arguments)
+
+    monkeypatch.setattr(LetterCounter, "place_of", late)
+    async with client.group_consumer("in", "g") as consumer:
+        task = asyncio.create_task(consumer.work(reject, dead_letter_topic="dead"))
+        await asyncio.sleep(1.5)
+        if cause == "seek":
+            await consumer.seek(0, 0)
+        else:
+            task.cancel()
+            await asyncio.wait([task])
+            task = asyncio.create_task(consumer.work(reject, dead_letter_topic="dead"))
+        await asyncio.sleep(20)
+        assert (await listed(client), await client.group("g").redrive("in")) == ([0, 1], 2)
+        consumer.stop()
+        await task
 
 
-@on_nodes(1)
-async def test_the_dead_letter_of_a_deleted_record_outlives_a_repetition(cluster, client):
-    await fill(client, "in", 1, 4)
-    await run(client, failing_at(1, 3))
-    await client.group("g").reset("in", 0)
-    await client.delete_before("in", 0, 2)
-    with pytest.raises(OffsetOutOfRange):
-        await run(client)
-    await client.group("g").reset("in", "earliest")
-    assert (offsets_of(await run(client)), await listed(client)) == ([2, 3], [1])
+@on_nodes(3)
+async def test_a_dead_letter_above_a_pending_output_ends_when_its_record_is_repeated(
+    cluster, client
+):
+    await fill(client, "in", 1, 2)
+    await fill(client, "out", 1, replicas=1)
+    await fill(client, "dead", 1)
+
+    async def main(own):
+        producer = own.producer("out")
+        await producer.send(b"first")
+        cluster.crash(cluster.leader(cluster.metadata.partition("out", 0).group))
+        await asyncio.sleep(5)
+
+        async def handle(record):
+            if record.offset:
+                raise Reject
+            await producer.submit(b"output")
+
+        consumer = own.group_consumer("in", "g", ttl_s=1)
+        await consumer.work(handle, dead_letter_topic="dead", concurrency=2)
+
+    async with client.group_consumer("in", "g") as first:
+        await first.open()
+    async with in_process(cluster, main):
+        await asyncio.sleep(12)
+    await asyncio.sleep(3)
+    assert await listed(client) == [1]
+    assert (offsets_of(await run(client, concurrency=2)), await listed(client)) == ([0, 1], [])
 
 
 # -- redriven records --------------------------------------------------------------------------
@@ -250,89 +285,3 @@ async def test_a_record_at_the_size_limit_becomes_a_dead_letter(cluster, client)
         producer._limit_bytes = 2 * MAX_RECORD_BYTES
         with pytest.raises(RecordTooLarge):  # at the node
             await producer.send(b"x" * (MAX_RECORD_BYTES + 1000))
-
-
-# -- programs that store their own offsets -----------------------------------------------------
-
-
-class Ledger:
-    """It stores the next offset with each booking, and seeks there. The recipe of release 0.7 lets
-    a redriven record lower it."""
-
-    def __init__(self, *, lowers):
-        self.booked, self.next, self.lowers = [], 0, lowers
-
-    async def serve(self, client, bad=()):
-        async def book(record):
-            if record.offset in bad:
-                raise Reject
-            self.booked.append(record.offset)
-            self.next = max(0 if self.lowers else self.next, record.offset + 1)
-
-        async def assigned(_):
-            await consumer.seek(0, self.next)
-
-        consumer = client.group_consumer("in", "g", follow=False, on_assigned=assigned)
-        async with consumer:
-            await consumer.work(book, dead_letter_topic="dead")
-
-
-@on_nodes(1)
-async def test_an_offset_that_a_redrive_has_lowered_is_refused(cluster, client):
-    await fill(client, "in", 1, 6)
-    ledger, group = Ledger(lowers=True), client.group("g")
-    await ledger.serve(client, bad=[2])
-    await group.redrive("in")
-    await ledger.serve(client)
-    with pytest.raises(UnsafeChange, match=r"follows a redriven record.* set it to 6.* --to 3`"):
-        await ledger.serve(client)
-    ledger.next = 6
-    await ledger.serve(client)
-    assert sorted(ledger.booked) == list(range(6))
-    ledger.next = 3
-    await group.reset("in", 3)
-    await ledger.serve(client)
-    assert ledger.booked[6:] == [3, 4, 5]
-
-
-@pytest.mark.parametrize("lowers", [False, True])
-@pytest.mark.parametrize("redrives_first", [False, True])
-@on_nodes(1)
-async def test_a_seek_back_to_a_record_ends_its_dead_letter(
-    cluster, client, lowers, redrives_first
-):
-    await fill(client, "in", 1, 6)
-    ledger, group = Ledger(lowers=lowers), client.group("g")
-    for _ in range(2):
-        await ledger.serve(client, bad=[4, 5])
-        assert await listed(client) == [4, 5]
-    if redrives_first:
-        await group.redrive("in")
-    await ledger.serve(client)
-    assert (await listed(client), await group.redrive("in")) == ([], 0)
-    await ledger.serve(client)
-    assert (ledger.booked, await figures(client)) == (list(range(6)), ({"in": 0}, 0))
-
-
-@on_nodes(1)
-async def test_a_seek_back_keeps_the_dead_letters_of_earlier_records(cluster, client):
-    await fill(client, "in", 1, 6)
-    ledger = Ledger(lowers=False)
-    await ledger.serve(client, bad=[1, 5])
-    await ledger.serve(client)
-    assert await listed(client) == [1]
-    await client.group("g").redrive("in")
-    for _ in range(2):
-        await ledger.serve(client)
-    assert ledger.booked == [0, 2, 3, 4, 5, 1]
-
-
-@on_nodes(1)
-async def test_a_seek_back_keeps_the_dead_letters_of_an_earlier_topic(cluster, client):
-    await fill(client, "in", 1, 2)
-    await run(client, reject)
-    await client.delete_topic("in")
-    await fill(client, "in", 1, 2)
-    await run(client)
-    await Ledger(lowers=False).serve(client)
-    assert await listed(client) == [0, 1]

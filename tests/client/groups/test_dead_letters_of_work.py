@@ -93,7 +93,8 @@ async def test_dead_letters_that_nobody_has_counted_are_counted_once(cluster, cl
     await fill(client, "in", 1, 5)
     await run(client, reject)
     await client.group("g").delete()
-    await run(client)
+    async with client.group_consumer("in", "g", start="latest", follow=False) as consumer:
+        await consumer.work(reject, dead_letter_topic="dead")
     assert await figures(client) == ({"in": 5}, 0)
     older = {**(await records_of(client, "dead"))[0].headers, headers.ORIGIN_OFFSET: b"9"}
     del older[headers.GROUP]

@@ -6,7 +6,7 @@ import pytest
 
 from quorumlog import Unavailable
 from quorumlog.client.groups import joining
-from quorumlog.client.groups.letters import repeats
+from quorumlog.client.groups.member import Member
 from quorumlog.protocol import group_keys as keys
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes
@@ -66,22 +66,23 @@ async def test_a_loop_ends_them_before_its_first_record(cluster, client, commits
 
     async with in_process(cluster, main):
         await asyncio.sleep(2)
-    assert await listed(client) == []
+    assert await listed(client) == [6]
     assert offsets_of(await run(client)) == ALL[5 if commits else WAITING :]
+    assert await listed(client) == []
 
 
 @on_nodes(1)
 async def test_a_loop_gets_no_record_until_they_have_ended(cluster, client, monkeypatch):
     await prepare(client)
     await leave_ranges(client)
-    outages, real = [Unavailable("no leader")], repeats.find_repetitions
+    outages, real = [Unavailable("no leader")], Member._commit_repetition
 
-    async def find(*arguments):
+    async def commit(*arguments):
         if outages:
             raise outages.pop()
         return await real(*arguments)
 
-    monkeypatch.setattr(repeats, "find_repetitions", find)
+    monkeypatch.setattr(Member, "_commit_repetition", commit)
     async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
         assert (await anext(consumer)).offset == WAITING
     assert (outages, offsets_of(await run(client))) == ([], ALL[WAITING:])
@@ -118,6 +119,25 @@ async def test_a_seek_ends_them_before_the_record_that_it_repeats(cluster, clien
     async with in_process(cluster, main):
         await asyncio.sleep(2)
     assert offsets_of(await run(client)) == ALL[1:]
+
+
+@on_nodes(1)
+async def test_work_commits_a_seek_back_before_it_repeats_a_record(cluster, client):
+    await prepare(client)
+    await run(client)
+
+    async def main(own):
+        consumer = own.group_consumer("in", "g", auto_commit_s=60, ttl_s=1)
+        await consumer.seek(0, 4)
+
+        async def handle(record):
+            await asyncio.sleep(100 * (record.offset == 5))
+
+        await consumer.work(handle)
+
+    async with in_process(cluster, main):
+        await asyncio.sleep(2)
+    assert offsets_of(await run(client)) == ALL[4:]
 
 
 @on_nodes(1)

@@ -142,6 +142,36 @@ async def test_a_running_handler_is_not_interrupted(cluster, client, succeeds):
         assert not await has_requests(client)
 
 
+@pytest.mark.parametrize("finisher", ["work", "loop"])
+@on_nodes(1)
+async def test_a_request_for_a_record_that_was_finished_does_not_touch_a_replay(
+    cluster, client, finisher
+):
+    await fill(client, "in", 1, 3)
+    async with client.group_consumer("in", "g", follow=False) as consumer:
+
+        async def handle(record):
+            if record.offset == 1:
+                await client.group("g").skip("in", 0, 1)
+
+        if finisher == "work":
+            await consumer.work(handle)
+        else:
+            async for record in consumer:
+                await handle(record)
+    got = []
+
+    async def note(record):
+        got.append(record.offset)
+
+    async def assigned(_):
+        await consumer.seek(0, 0)
+
+    async with client.group_consumer("in", "g", follow=False, on_assigned=assigned) as consumer:
+        await consumer.work(note)
+    assert (got, await has_requests(client)) == ([0, 1, 2], False)
+
+
 @on_nodes(1)
 async def test_only_an_unfinished_record_is_skipped_and_a_reset_ends_the_request(cluster, client):
     await fill(client, "in", 1, 2)

@@ -63,6 +63,36 @@ async def test_the_dead_letters_that_are_taken_out_of_order_are_limited(
     assert await group.redrive("in", partition=0, offset=4) == 1
 
 
+@pytest.mark.parametrize("kind", ["group", "queue"])
+@on_nodes(1)
+async def test_a_record_of_an_earlier_topic_is_no_copy_of_one_at_its_offset(cluster, client, kind):
+    for is_first in (True, False):
+        await fill(client, "in", 1, 1)
+        if kind == "group":
+            await run(client, reject)
+        else:
+            async with client.queue("in", "g") as queue:
+                await (await queue.get(10)).reject("no")
+        await asyncio.sleep(2)
+        if is_first:
+            await client.delete_topic("in")
+    assert await client.group("g").redrive("in", partition=0, offset=0) == 1
+    assert await listed(client) == [0]
+
+
+@on_nodes(3)
+async def test_a_queue_opens_while_its_dead_letter_topic_is_down(cluster, client):
+    await fill(client, "in", 1, 1)
+    await fill(client, "in.g.dead-letters", 1, replicas=1)
+    async with client.queue("in", "g") as queue:
+        await queue.open()
+    await asyncio.sleep(2)
+    cluster.crash(cluster.leader(cluster.metadata.partition("in.g.dead-letters", 0).group))
+    await asyncio.sleep(5)
+    async with client.queue("in", "g") as queue:
+        assert (await queue.get(20)).offset == 0
+
+
 async def leave_unfinished(client, *offsets):
     """Of five dead letters, four are redriven, and all of these but ``offsets`` are finished."""
     await fill(client, "in", 1, 5)
@@ -116,6 +146,16 @@ async def test_a_deletion_names_the_finished_dead_letters_that_may_count_again(c
         await client.group("g").delete()
     await return_at_the_end(client)
     assert await listed(client) == [1, 2, 3, 4]
+
+
+@on_nodes(1)
+async def test_it_also_names_those_that_a_replay_has_ended(cluster, client):
+    await fill(client, "in", 1, 3)
+    await run(client, reject)
+    await client.group("g").reset("in", 2)
+    await run(client)
+    with pytest.warns(RuntimeWarning, match="from offset 0 on may count again"):
+        await client.group("g").delete()
 
 
 @pytest.mark.parametrize("forget", [lambda it: it.delete(), lambda it: it.drop_topic("in")])

@@ -63,7 +63,7 @@ from quorumlog.errors import (
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
-from quorumlog.protocol.group_letters import Tally, went_back_key
+from quorumlog.protocol.group_letters import Tally
 from quorumlog.protocol.group_progress import PartitionProgress
 from quorumlog.protocol.names import (
     GROUP_TABLE,
@@ -310,9 +310,6 @@ class Group:
             after = await self._services.nearest_offset(place, layout.id, to)
             resets.append(Reset(source.partition, stored.positions.get(source), after))
             changes[position_key(source)] = b"%d" % after
-            if topic in stored.tallies:
-                # The next `work` ends the dead letters that it repeats. Another reset may follow.
-                changes[went_back_key(source)] = b""
         if resets and sources[0] not in stored.positions:
             # Otherwise the first member would store its own start.
             first = await self._services.offset(TopicPartition(topic, 0), layout.id, "earliest")

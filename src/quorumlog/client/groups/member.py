@@ -89,7 +89,7 @@ from quorumlog.protocol.finished_ranges import (
     finished_key,
 )
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
-from quorumlog.protocol.group_letters import Repeats, repeats_in, repeats_key, went_back_key
+from quorumlog.protocol.group_letters import NO_MARKS, Marks, marks_key
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.logger import get_logger
@@ -98,6 +98,7 @@ from quorumlog.types import Start, V
 
 if TYPE_CHECKING:
     from quorumlog.client.groups.letters.progress import Progress
+    from quorumlog.client.groups.letters.repeats import Recounts, Repetition
     from quorumlog.handlers.source import Source as WorkSource
 
 _log = get_logger(__name__)
@@ -111,6 +112,7 @@ _RENEWAL_DUE_SHARE: Final = 0.7
 """A renewal is due when less than this share of the lease's time is left."""
 _END_CHECK_S: Final = 0.2
 _SHARE_CHECK_S: Final = 0.5
+_LAST_RECOUNT_S: Final = 1.0
 _IDLE_S: Final = 3600.0
 _RANGES_PER_COMMIT: Final = 10 * MAX_RANGES
 """These fit into one command of a table."""
@@ -174,12 +176,12 @@ class Owned:
         reader: has the other two positions. It runs once the program knows of the partition.
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
         requested: the position of the last commit, which may still be on its way.
-        goes_back: a seek has gone back to records that the group may have as finished, and no
-            commit has said so. ``was_reset``: a reset may have.
         finished: the records above the position that are known to be finished. Each commit stores
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
-        repeats: tells which redriven records the group has gone back to since they were given up.
+        marks: what is known of its dead letters. Each commit stores them, and the group has
+            ``committed_marks``.
+        repetition: the next records that may have dead letters, which their commit ends.
         redrives: the redriven records that ``work`` is delivering. Each commit stores what is left.
     """
 
@@ -192,17 +194,38 @@ class Owned:
     reader: PartitionReader[Any]
     is_deleted: bool = False
     requested: int = 0
-    goes_back: bool = False
-    was_reset: bool = False
     finished: FinishedRanges = NO_RANGES
     committed_finished: FinishedRanges = NO_RANGES
     newest_ms: int = 0
-    repeats: Repeats = field(default_factory=lambda: repeats_in(None))
+    marks: Marks | None = None
+    committed_marks: Marks | None = None
+    repetition: "Repetition | None" = None
     redrives: "dict[str, Progress]" = field(default_factory=dict)
 
     @property
     def is_uncommitted(self) -> bool:
         return self.reader.next_offset != self.reader.skip_removed(self.committed)
+
+    def note_letter(self, record: ConsumedRecord[Any]) -> None:
+        self.marks = (self.marks or NO_MARKS).with_letter(record.offset, record.timestamp_ms)
+
+    def note_redriven(self, record: ConsumedRecord[Any]) -> None:
+        self.note_letter(record)  # which an earlier release has not noted
+        self.marks = (self.marks or NO_MARKS).with_redriven(record.offset)
+
+    def is_repeating(self, offset: int) -> bool:
+        return self.repetition is not None and offset in self.repetition.offsets
+
+    def note_repeated(self, position: int) -> None:
+        """The records before ``position`` are finished, so their earlier dead letters end."""
+        if self.repetition is None or self.marks is None:
+            return
+        offsets, ends = self.repetition
+        if done := range(offsets.start, min(position, self.reader.next_offset, offsets.stop)):
+            for dead, end in ends.items():
+                self.marks = self.marks.with_repeated(dead, end, done)
+            rest = range(done.stop, offsets.stop)
+            self.repetition = self.repetition._replace(offsets=rest) if rest else None
 
     def begin_redrive(self, progress: "Progress") -> None:
         self.redrives[progress.key] = progress
@@ -222,6 +245,7 @@ class _Commit:
         self.position = position
         self._owned = owned
         self._finished = finished
+        self._marks = owned.marks
         self._redrives = {each: each.value() for each in owned.redrives.values()}
 
     @property
@@ -230,7 +254,16 @@ class _Commit:
 
     @property
     def is_change(self) -> bool:
-        return self._changes_progress or bool(self.changed_redrives)
+        return self._changes_progress or self.changes_marks or bool(self.changed_redrives)
+
+    @property
+    def changes_marks(self) -> bool:
+        return self._marks != self._owned.committed_marks
+
+    @property
+    def ends_letters(self) -> bool:
+        before, after = self._owned.committed_marks or NO_MARKS, self._marks or NO_MARKS
+        return (before.ends, before.starts, before.stops) != (after.ends, after.starts, after.stops)
 
     @property
     def _changes_progress(self) -> bool:
@@ -248,11 +281,14 @@ class _Commit:
                 transaction.put(finished_key(source), encode_ranges(self._finished, self.position))
             elif self._owned.committed_finished.edges:
                 transaction.delete(finished_key(source))
+        if self._marks is not None and self.changes_marks:
+            transaction.put(marks_key(source), keys.encode(self._marks))
         for redrive in self.changed_redrives:
             redrive.write(transaction, self._redrives[redrive])
 
     def note_stored(self) -> None:
         self._owned.committed, self._owned.committed_finished = self.position, self._finished
+        self._owned.committed_marks = self._marks
         for redrive, value in self._redrives.items():
             redrive.note_stored(value)
 
@@ -287,6 +323,7 @@ class Member(Generic[V]):
         """Tells ``work`` that an operator has redriven records, or wants one skipped."""
         self._unchecked: dict[Owned, None] = {}
         """The partitions whose next records may be ones that the group has as finished."""
+        self._recounts: Recounts | None = None
         self._checking = asyncio.Lock()
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
@@ -472,10 +509,9 @@ class Member(Generic[V]):
                 assigned[source] = change
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
-        for chunk in _chunks(list(assigned), weight=2):
+        for chunk in _chunks(list(assigned)):
             wanted = [*missing_positions.keys_of(chunk), keys.GENERATION]
-            wanted += [*map(finished_key, chunk), *map(repeats_key, chunk)]
-            wanted += map(went_back_key, chunk)
+            wanted += [*map(finished_key, chunk), *map(marks_key, chunk)]
             stored = await self.table.get_many(wanted)
             if keys.GENERATION in stored and not stored[keys.GENERATION].value:
                 await older_members.note_departure(self.table)
@@ -531,10 +567,9 @@ class Member(Generic[V]):
             position,
             self._reader(place, position),
             requested=position,
-            was_reset=went_back_key(source) in entries,
         )
-        if (repeats := entries.get(repeats_key(source))) is not None:
-            owned.repeats = repeats_in(repeats.value)
+        if (marks := entries.get(marks_key(source))) is not None:
+            owned.marks = owned.committed_marks = keys.decode(Marks, marks.value)
         ranges = entries.get(finished_key(source))
         if ranges is not None and ranges.revision == served:
             owned.committed_finished = decode_ranges(ranges.value, position)
@@ -614,6 +649,7 @@ class Member(Generic[V]):
                 with suppress(AssignmentLost):
                     async with self._shutdown.limit_commit():
                         await self._store(self._positions_at_close(has_revoked))
+                await self.finish_recounts()
             finally:
                 lease, self._lease = self._lease, None
                 revoking = None if lease is None else lease._abandon()
@@ -896,8 +932,7 @@ class Member(Generic[V]):
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
-            if owned.committed_finished.edges or owned.was_reset:
-                self._unchecked[owned] = None
+            self._unchecked[owned] = None
             self._readers.add(owned.reader)
             self.wakeup.streams.note_assigned(owned.place, owned.committed)
             self._read(owned)
@@ -1048,67 +1083,103 @@ class Member(Generic[V]):
         offset = await self.services.offset(place, self._layouts[place.topic].id, start)
         is_new = self.kept(place) is None and self._rebalance and self._rebalance.kind == "assigned"
         if is_new and offset == start and 0 < offset < owned.committed:
-            from quorumlog.client.groups.letters.repeats import check_stored_offset
+            from quorumlog.client.groups.letters.own_offsets import check_seek
 
-            skipped = range(offset, owned.committed)
-            await check_stored_offset(self.services, self.table, self.group, owned.source, skipped)
+            passed = range(offset, owned.committed)
+            await check_seek(
+                self.services, self.table, self.group, owned.source, owned.marks, passed
+            )
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
-        window = None if self.work is None else self.work.window.partitions.get(place)
-        passed = max(owned.requested, owned.finished.end, owned.committed_finished.end)
-        owned.goes_back = offset < max(passed, window.finished_end if window else 0)
-        if owned.goes_back:
-            self._unchecked[owned] = None
+        self._check_again(owned, offset)
         owned.finished = NO_RANGES
         self._readers.seek(place, offset)
+
+    def _check_again(self, owned: Owned, offset: int) -> None:
+        """A partition continues at ``offset``, which does not follow its last record."""
+        owned.repetition = None
+        has_ranges = owned.finished.edges or owned.committed_finished.edges
+        if owned.marks or has_ranges or offset < owned.requested:
+            self._unchecked[owned] = None
 
     def _due_for_check(self) -> dict[Owned, PartitionReader[Any]]:
         """A rebalance withholds the records of its partitions, and its callback may still seek."""
         return {each: each.reader for each in self._unchecked if self.kept(each.place) is each}
 
     async def end_outdated(self) -> None:
-        """Before records are delivered that the group has as finished, end its finished ranges and
-        their dead letters. Otherwise a crash would skip the later records of their keys."""
+        """Call this before records are delivered that the group may have as finished. It commits
+        that they are not, or a crash would skip the later records of their keys. It also finds out
+        whether they may have dead letters."""
         async with self._checking:
             while readers := self._due_for_check():
                 lease = self._lease
                 try:
-                    await self._end_outdated(readers)
+                    await self._commit_repetition(readers)
+                    await self._find_repetitions(readers)
                 except QuorumlogError as error:
                     self.leave(f"a commit has failed: {error}", lease)
                 for owned, reader in readers.items():
                     if owned.reader is reader:  # otherwise the program has sought again
-                        owned.goes_back = False
                         self._unchecked.pop(owned, None)
 
-    async def _end_outdated(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
+    async def _commit_repetition(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
         async with self._committing:  # earlier commits may store ranges and dead letters
-            is_work = self.work is not None
-        offsets: dict[Owned, int] = {}
-        for owned, reader in readers.items():
+            kept = [each for each in readers if self._owned.get(each.place) is each]
+        positions: dict[Owned, int] = {}
+        for owned in kept:
             if not self._skips_finished:
                 owned.finished = NO_RANGES
-            ends_ranges = bool(owned.committed_finished.edges) and not owned.finished.edges
-            if ends_ranges or (is_work and (owned.goes_back or owned.was_reset)):
-                # Only a loop itself moves the position.
-                offsets[owned] = reader.next_offset if is_work else owned.requested
-        if not offsets:
+            # Only a loop itself moves its position.
+            position = owned.requested if self.work is None else owned.reader.next_offset
+            ends_ranges = owned.committed_finished.edges and not owned.finished.edges
+            if ends_ranges or position < owned.requested:
+                positions[owned] = position
+        await self._store(positions)
+
+    async def _find_repetitions(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
+        starts = {
+            each: max(reader.next_offset, each.finished.end) for each, reader in readers.items()
+        }
+        wanted = {
+            each.source: (start, each.marks)
+            for each, start in starts.items()
+            if each.marks is None or start < each.marks.end
+        }
+        if not wanted:
             return
         from quorumlog.client.groups.letters.repeats import find_repetitions
 
-        starts = {owned.source: offset for owned, offset in offsets.items()}
-        repetitions = await find_repetitions(self.services, self.table, self.group, starts)
-        for owned, offset in offsets.items():
-            if owned.reader is readers[owned] and self._owned.get(owned.place) is owned:
-                repetition = repetitions[owned.source]
-                await self._store({owned: offset}, beside=repetition.write)
-                owned.repeats, owned.was_reset = repetition.repeats or owned.repeats, False
+        found = await find_repetitions(self.services, self.table, self.group, wanted)
+        now_ms = self.services.tables.clock.wall_ms()
+        for owned, reader in readers.items():
+            if (repetition := found.get(owned.source)) is None:
+                continue
+            if owned.marks is None:  # any record so far may have a dead letter of release 0.7
+                owned.marks = NO_MARKS._replace(end=repetition.offsets.stop, time_ms=now_ms)
+            if repetition.offsets and owned.reader is reader:
+                owned.repetition = repetition
+
+    def _recount(self, topic: str) -> None:
+        if self._recounts is None:
+            from quorumlog.client.groups.letters.repeats import Recounts
+
+            self._recounts = Recounts(self.services, self.table, self.group)
+            self._start_task(self._recounts.run())
+        self._recounts.add(topic)
+
+    async def finish_recounts(self) -> None:
+        if self._recounts is not None:
+            with suppress(TimeoutError):  # the counts stay too high until the next full redrive
+                async with asyncio.timeout(_LAST_RECOUNT_S):
+                    await self._recounts.finish()
 
     @property
     def _skips_finished(self) -> bool:
         return self.work is not None
 
     def move(self, place: TopicPartition, offset: int) -> None:
+        if offset > (owned := self._owned[place]).reader.next_offset:
+            self._check_again(owned, offset)
         self._readers.move(place, offset)
 
     def _note_move(self, place: TopicPartition) -> None:
@@ -1122,6 +1193,9 @@ class Member(Generic[V]):
             return position
         owned.finished = owned.finished.updated(window.finished_ranges(), owned.newest_ms)
         return self.work.window.committable(owned.place, position)
+
+    def first_unfinished(self, owned: Owned) -> int:
+        return self._committable(owned, owned.reader.next_offset)
 
     def unfinished_among(
         self, place: TopicPartition, records: list[ConsumedRecord[V]]
@@ -1139,7 +1213,7 @@ class Member(Generic[V]):
         """Continue at the first record that ``work`` has not finished."""
         owned = self._owned.get(place)
         if owned is not None and not self._is_closed:
-            first = self._committable(owned, owned.reader.next_offset)
+            first = self.first_unfinished(owned)
             if first < owned.reader.next_offset:
                 self.move(owned.place, first)
 
@@ -1257,6 +1331,7 @@ class Member(Generic[V]):
             count = min(room, MAX_RANGES) if position == unfinished else 0
             ranges = owned.finished.above(position, count)
             room -= len(ranges.edges) // 2
+            owned.note_repeated(position)
             commits[owned] = _Commit(owned, position, ranges)
         attempt = self._try(lease, commits, released, outputs, beside)
         storing = self._tasks.start(attempt, self.group)
@@ -1289,9 +1364,10 @@ class Member(Generic[V]):
                 return AssignmentLost(self.group)
             changed = {owned: each for owned, each in commits.items() if each.is_change}
             moved = {owned.place: each.position for owned, each in changed.items() if each.moves}
-            most_redrives = max(
-                (len(each.changed_redrives) for each in changed.values()), default=0
+            further_keys = (
+                len(it.changed_redrives) + 2 * it.changes_marks for it in changed.values()
             )
+            weight = max(further_keys, default=0)
             leaving = dict.fromkeys(released)
             compared = commits if beside else changed
             touched = [each for each in {**compared, **leaving} if not each.is_deleted]
@@ -1314,13 +1390,15 @@ class Member(Generic[V]):
                     await _commit_beside(partial(begin, touched), beside)
                 else:
                     # Outputs must be atomic with all positions, so they need a single transaction.
-                    for chunk in [touched] if outputs else _chunks(touched, most_redrives):
+                    for chunk in [touched] if outputs else _chunks(touched, weight):
                         await begin(chunk).commit()
             except QuorumlogError as error:
                 self.leave(f"a commit has failed: {error}", lease)
                 is_lost = isinstance(error, LeaseEnded | ComparisonFailed)
                 return AssignmentLost(self.group) if is_lost else error
-            for each in changed.values():
+            for owned, each in changed.items():
+                if each.ends_letters:
+                    self._recount(owned.place.topic)
                 each.note_stored()
             if commits and self.wakeup.streams.unfinished is None:
                 self.wakeup.streams.forget(self._owned)

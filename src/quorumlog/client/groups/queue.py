@@ -183,13 +183,13 @@ class Queue(KeepsFormerNames, Generic[V]):
             self._services, table, self._layouts, options.start, options.ttl_s
         )
         try:
-            if dead_letters is not None:
+            key = f"{keys.SETTINGS}{self.topic}"
+            if dead_letters is not None and await table.get(key) is None:
                 await take_over_queue_progress(
                     self._services, table, self.group, self.topic, dead_letters
                 )
             # A consumer that joins again stores its settings only if the topic was dropped since.
             with suppress(ComparisonFailed):
-                key = f"{keys.SETTINGS}{self.topic}"
                 await table.put(key, keys.encode(options.settings), if_absent=self._is_open)
         except BaseException:
             lease._abandon()

@@ -110,11 +110,13 @@ class QueueAdmin:
         if (dead := await self._dead_range()) is None:
             return 0
         async with aclosing(self._letters_in(dead, 0)) as letters:
-            found = [
-                each.offset
+            times_ms = {
+                each.offset: each.record.timestamp_ms
                 async for each in letters
                 if (each.record.partition, each.record.offset) == (partition, offset)
-            ]
+            }
+        # A topic that was created again has other records there.
+        found = [at for at, time_ms in times_ms.items() if time_ms == times_ms[min(times_ms)]]
         is_taken = False
         for at in found:
             action = (

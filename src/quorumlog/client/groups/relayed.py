@@ -5,6 +5,7 @@ from typing import Any, Final, cast
 from zlib import crc32
 
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.groups.jobs import Delivery
 from quorumlog.client.groups.member import Member, Owned, Rebalance
 from quorumlog.client.groups.session import Outcome, Session
@@ -66,6 +67,9 @@ class RelayedMember(Member[Any]):
     @property
     def _skips_finished(self) -> bool:
         return True
+
+    async def _find_repetitions(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
+        """Its readers do not show which records the caller has got, so it ends no dead letter."""
 
     def _ready(self, max_records: int) -> Rebalance | bool | None:
         ready = super()._ready(max_records)

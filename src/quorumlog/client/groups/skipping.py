@@ -18,7 +18,14 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed, InvalidArgument, QuorumlogError
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
-from quorumlog.protocol.stuck_records import MAX_SKIPS, encode_skips, skip_key, skips_in
+from quorumlog.protocol.stuck_records import (
+    MAX_SKIPS,
+    SKIP_TTL_S,
+    Skip,
+    encode_skips,
+    skip_key,
+    skips_in,
+)
 from quorumlog.protocol.topic_id import TopicId
 
 _ANSWER_S: Final = 5.0
@@ -40,15 +47,18 @@ async def request_skip(
     end = await services.fetches.end(source.topic, source.partition, topic_id)
     if offset >= end:
         raise InvalidArgument(f"{place} has no record {offset}: it ends at offset {end}")
-    if offset < stored.positions.get(source, 0) and not stored.redriven_counts[source]:
+    skips = {Skip(offset, True)} if stored.redriven_counts[source] else set()
+    if offset >= stored.positions.get(source, 0):
+        skips.add(Skip(offset, False))
+    if not skips:
         raise InvalidArgument(f"group {group!r} has already finished record {place}@{offset}")
-    await _change(table, source, added=[offset])
+    await _change(table, source, added=skips)
     await wake_members(table, source.topic)
     deadline_s = asyncio.get_running_loop().time() + _ANSWER_S
     while source in stored.owners and asyncio.get_running_loop().time() < deadline_s:
         await asyncio.sleep(_POLL_S)
         entry = await table.get(skip_key(source))
-        if entry is None or offset not in skips_in(entry.value):
+        if entry is None or skips.isdisjoint(skips_in(entry.value)):
             return True
     return False
 
@@ -56,21 +66,21 @@ async def request_skip(
 async def _change(
     table: AsyncTable[bytes],
     source: Source,
-    added: Collection[int] = (),
-    removed: Collection[int] = (),
+    added: Collection[Skip] = (),
+    removed: Collection[Skip] = (),
 ) -> None:
     key = skip_key(source)
     while True:
         entry = await table.get(key)
-        offsets = skips_in(entry.value if entry else None).union(added).difference(removed)
-        if len(offsets) > MAX_SKIPS:
+        skips = skips_in(entry.value if entry else None).union(added).difference(removed)
+        if len(skips) > MAX_SKIPS:
             raise InvalidArgument(
                 f"{MAX_SKIPS} records of {source.topic}/{source.partition} wait to be skipped, "
                 "which is the limit: start a member with `work`, or reset the group"
             )
         transaction = table.transaction().if_revision(key, entry.revision if entry else 0)
-        if offsets:
-            transaction.put(key, encode_skips(offsets))
+        if skips:
+            transaction.put(key, encode_skips(skips), ttl_s=SKIP_TTL_S)
         else:
             transaction.delete(key)
         with suppress(ComparisonFailed):
@@ -86,15 +96,20 @@ class Skips:
     ) -> None:
         self._member = member
         self._on_request = on_request
-        self._requests: dict[Owned, set[int]] = {}
+        self._requests: dict[Owned, set[Skip]] = {}
+        self._over: dict[Owned, set[Skip]] = {}
+        """Those whose records are finished, until the table no longer has them."""
         self._is_outdated = False
         self._changing = asyncio.Lock()
 
+    @property
+    def has_any(self) -> bool:
+        return bool(self._requests)
+
     def has(self, record: ConsumedRecord[Any]) -> bool:
-        if not self._requests:
+        if not self._requests or (owned := self._owner_of(record)) is None:
             return False
-        owned = self._member.owned(TopicPartition(record.topic, record.partition))
-        return owned is not None and record.offset in self._requests.get(owned, ())
+        return (record.offset, record.is_redriven) in self._requests.get(owned, ())
 
     async def read(self) -> None:
         """Call this before the first record of a partition. After an outage, ``tidy`` does."""
@@ -113,37 +128,55 @@ class Skips:
                     TopicPartition(source.topic, source.partition)
                 )
                 if owned and owned.source == source:
-                    self._requests[owned] = skips_in(entry.value)
-                    for offset in sorted(self._requests[owned].difference(earlier.get(owned, ()))):
-                        self._on_request(owned.place, offset)
+                    self._requests[owned] = skips_in(entry.value) - self._over.get(owned, set())
+                    self._end_passed(owned, has_redriven=True)
+                    for skip in sorted(
+                        self._requests.get(owned, set()) - earlier.get(owned, set())
+                    ):
+                        self._on_request(owned.place, skip.offset)
 
-    async def note_finished(self, record: ConsumedRecord[Any]) -> None:
-        """``record`` is committed. A redrive must not find the request."""
-        owned = self._member.owned(TopicPartition(record.topic, record.partition))
-        if owned is not None and self.has(record):
-            await self._remove(owned, {record.offset})
+    def note_finished(self, record: ConsumedRecord[Any]) -> None:
+        """A later delivery of ``record`` must not find its request."""
+        if self.has(record) and (owned := self._owner_of(record)) is not None:
+            self._end(owned, {Skip(record.offset, False), Skip(record.offset, True)})
 
     async def tidy(self, *, has_redriven: bool) -> None:
-        """Remove the requests for records that a handler has finished meanwhile."""
+        """Remove the requests for finished records from the table."""
         if self._is_outdated:
             await self.read()
-        for owned, offsets in list(self._requests.items()):
-            if self._member.owned(owned.place) is not owned:
+        for owned in list(self._requests):
+            if self._member.owned(owned.place) is owned:
+                self._end_passed(owned, has_redriven=has_redriven)
+            else:
                 del self._requests[owned]
-            elif not has_redriven:
-                covers = owned.committed_finished.covers
-                await self._remove(
-                    owned, {at for at in offsets if at < owned.committed or covers(at)}
-                )
-
-    async def _remove(self, owned: Owned, offsets: set[int]) -> None:
-        if not offsets:
+        if not self._over:
             return
         async with self._changing:
-            self._requests.get(owned, set()).difference_update(offsets)
-            try:
-                await _change(self._member.table, owned.source, removed=offsets)
-            except QuorumlogError as error:
-                if not can_join_again(error):
+            for owned, skips in list(self._over.items()):
+                try:
+                    await _change(self._member.table, owned.source, removed=skips)
+                except QuorumlogError as error:
+                    if can_join_again(error):
+                        return
                     raise
-                self._is_outdated = True
+                if self._over[owned] is skips:
+                    del self._over[owned]
+
+    def _end_passed(self, owned: Owned, *, has_redriven: bool) -> None:
+        def is_passed(skip: Skip) -> bool:
+            if skip.is_redriven:
+                return not has_redriven
+            position = min(owned.committed, owned.requested)
+            return skip.offset < position or owned.committed_finished.covers(skip.offset)
+
+        self._end(owned, set(filter(is_passed, self._requests[owned])))
+
+    def _end(self, owned: Owned, skips: set[Skip]) -> None:
+        if skips:
+            self._over[owned] = self._over.get(owned, set()) | skips
+        self._requests[owned] -= skips
+        if not self._requests[owned]:
+            del self._requests[owned]
+
+    def _owner_of(self, record: ConsumedRecord[Any]) -> Owned | None:
+        return self._member.owned(TopicPartition(record.topic, record.partition))

@@ -30,6 +30,9 @@ _LOST_GRACE_S: Final = 1.0
 needs a moment to raise its error."""
 _END_CHECK_S: Final = 0.05
 _REPORT_S: Final = 1.0
+_REGISTRATION_S: Final = 1.0
+"""Until its dead-letter topic is registered, a new group does not know that it repeats the records
+of a deleted one. It reads them all the same if that topic is down."""
 
 
 class GroupSource(TopicSource):
@@ -80,6 +83,7 @@ class GroupSource(TopicSource):
             counter = LetterCounter(member, topic)
             self._letters = LetterWriter(member, counter)
             self._counting = self.runner.beside_reading(counter.count_earlier(member.reads))
+            await counter.wait_for_registration(_REGISTRATION_S)
         if member.assignment:
             await self._skips.read()
         self.runner.beside_reading(self._redeliveries.run(self.runner))
@@ -190,6 +194,19 @@ class GroupSource(TopicSource):
         return super().describe(records) + " (redriven)" * is_redriven
 
     def finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
+        if self._delivered.get(partition) or self._skips.has_any:
+            self._note_handled(partition, offsets)
+        self._finish(partition, offsets)
+
+    def _note_handled(self, partition: Any, offsets: Sequence[int]) -> None:
+        owned, window = self._member.owned(partition), self.window.partitions.get(partition)
+        if owned is not None and window is not None:
+            for record in filter(None, map(window.unfinished.get, offsets)):
+                self._skips.note_finished(record)
+                if record.is_redriven:
+                    owned.note_redriven(record)
+
+    def _finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
         self.window.finish(partition, offsets)
         if results := self._delivered.get(partition):
             _resolve([results.pop(each) for each in offsets if each in results], True)
@@ -204,29 +221,35 @@ class GroupSource(TopicSource):
             is_kept = self.window.partitions.get(partition) is window and not self.is_lost
             return is_kept and window.unfinished.get(offset) is record
 
+        def finish() -> None:
+            if self._letters is not None and (owned := self._member.owned(partition)) is not None:
+                owned.note_letter(record)
+            self._finish(partition, [offset])
+
         if self._letters is None:  # an operator has skipped it
             _log.warning("record_skipped", group=self.group, input=self.describe([record]))
-            self.finish(partition, [offset])
+            finish()
             await self.commit(is_last=False)
         else:
             append = self._appender(partition, offset, error, attempts)
-            finish = partial(self.finish, partition, [offset])
             letter = Letter(TopicPartition(*partition), append, is_due, finish)
             await self._letters.write(letter)
             if not letter.is_finished:
                 return False
-        await self._skips.note_finished(record)
+        self._skips.note_finished(record)
+        await self._skips.tidy(has_redriven=True)
         return True
 
     async def commit(self, *, is_last: bool) -> None:
         try:
             if not self.is_lost:
-                await self._member.end_outdated()
                 await self._member.commit()
                 if self._letters is not None:
                     await self._letters.rest()
                 if is_last:
                     await self._stuck.report(is_last=True)
+                    await self._skips.tidy(has_redriven=True)
+                    await self._member.finish_recounts()
         except AssignmentLost:
             pass  # the next owner repeats the records
         except QuorumlogError as error:

@@ -47,6 +47,7 @@ class LetterCounter:
         self._ends: list[int] = []
         """Of the partitions of the topic, before this member's first dead letter."""
         self._registering = asyncio.Lock()
+        self._has_tried = asyncio.Event()
 
     async def place_of(self, origin_topic: str, stored: RecordMetadata) -> tuple[str, int]:
         """The key of the tally and the offset of a new dead letter, for :meth:`add_to`."""
@@ -85,6 +86,12 @@ class LetterCounter:
                 self._layout = layout
             return self._layout
 
+    async def wait_for_registration(self, timeout_s: float) -> None:
+        """:meth:`count_earlier` makes the first attempt."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._has_tried.wait()
+
     async def _take_over(self, layout: TopicLayout) -> None:
         """Begin after the dead letters that a deleted group with this name has finished."""
         topics = list(self._member.layouts)
@@ -118,7 +125,10 @@ class LetterCounter:
         """Count the dead letters that their writers have not: members of releases before 0.7, and
         of a deleted group with this name. ``reads`` selects the origin topics."""
         try:
-            layout = await self.register()
+            try:
+                layout = await self.register()
+            finally:
+                self._has_tried.set()
             while any(self._ends) and await self._search(layout, reads):
                 pass
         except (ComparisonFailed, PermissionDenied):

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
-from quorumlog.client.groups.letters.reading import is_of_group, is_repeated, records_in
+from quorumlog.client.groups.letters.reading import has_ended, is_of_group, records_in
 from quorumlog.client.groups.member import Member, Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
@@ -39,6 +39,7 @@ _MAX_HELD_BYTES: Final = 64 * 1024 * 1024
 _RECORD_BYTES: Final = 2000
 """About what the objects of a delivery take."""
 _RETRY_S: Final = 1.0
+_REPETITION_S: Final = 0.1
 
 Deliver = Callable[[ConsumedRecord, int], "asyncio.Future[bool]"]
 
@@ -200,8 +201,8 @@ class Redeliveries:
         record = original(letter)._replace(partition=owned.place.partition)
         if not is_of_group(letter, self._member.group) or record.topic != owned.place.topic:
             return  # its topic has lost records, and has given the offset to another
-        await self._member.end_outdated()
-        if is_repeated(owned.source, owned.repeats, progress.redrive.dead, letter):
+        await self._wait_for_repetition(owned, record.offset)
+        if owned.marks and has_ended(owned.source, owned.marks, progress.redrive.dead, letter):
             return progress.skip([letter.offset])
         noted = keys.number_of(letter.headers.get(ORIGIN_VERSION))
         known = -1 if noted is None else noted
@@ -220,6 +221,17 @@ class Redeliveries:
                 delivery = self._deliver(record, version)
                 progress.note_delivery(letter.offset, delivery)
                 self._hold(_size_of(record), delivery)
+
+    async def _wait_for_repetition(self, owned: Owned, offset: int) -> None:
+        """A record that the member is about to read again must not also come as a redriven one."""
+        member = self._member
+        await member.end_outdated()
+        while self._owned(owned.source) is owned and owned.is_repeating(offset):
+            if member.first_unfinished(owned) > offset:
+                await self._commit()
+            if owned.is_repeating(offset):
+                await asyncio.sleep(_REPETITION_S)
+                await member.end_outdated()
 
     async def _version(self, owned: Owned, record: ConsumedRecord, known: int) -> int | None:
         """The version of an event, which earlier releases have not stored. None: it is deleted."""

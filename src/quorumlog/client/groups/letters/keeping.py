@@ -7,9 +7,16 @@ table: the dead letters before it are finished.
 
 from collections import defaultdict
 from collections.abc import Collection, Container
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
+from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import GroupServices, position_key, sources_of
+from quorumlog.client.groups.letters.reading import (
+    LetterRange,
+    find_ranges,
+    is_of_group,
+    records_in,
+)
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
@@ -65,14 +72,29 @@ async def keep_group_progress(
     for topic in (await StoredGroup.read(table)).tallies:
         await take_back_redrives(table, group, topic)
     for topic, tallies in (await StoredGroup.read(table)).tallies.items():
-        for dead, tally in tallies.items():
-            start = tally.start
-            for copy in tally.copies:
-                start += copy == start
-            if not tally.letters:
-                start = max(start, tally.end)
-            finished_end = max(tally.copies, default=0)
-            await _keep(services, group, topic, dead, start, has_later=finished_end > start)
+        # Without access to a dead-letter topic, the tallies have to do.
+        progress = {dead: (each.start, bool(each.copies)) for dead, each in tallies.items()}
+        with suppress(PermissionDenied):
+            for found in await find_ranges(services, table, topic):
+                progress[found.dead] = await _first_letter(services, found, group, topic)
+        for dead, (start, has_later) in progress.items():
+            await _keep(services, group, topic, dead, start, has_later=has_later)
+
+
+async def _first_letter(
+    services: GroupServices, found: LetterRange, group: str, topic: str
+) -> tuple[int, bool]:
+    """The offset of the first dead letter that counts, and whether a later one does not."""
+    first, copies = None, set(found.tally.copies)
+    async with aclosing(records_in(services, found.dead, found.topic_id, found.offsets)) as records:
+        async for record in records:
+            if record.offset not in copies and found.rules.counts(found.dead, record, group, topic):
+                first = record.offset if first is None else first
+            elif (
+                first is not None and is_of_group(record, group) and original(record).topic == topic
+            ):
+                return first, True
+    return found.offsets.stop if first is None else first, False
 
 
 async def keep_queue_progress(
@@ -107,13 +129,13 @@ async def _keep(
             _warn(group, dead, 0, "this client may not read that topic")
         return
     if has_later:
-        _warn(group, dead, start, "an unfinished one precedes them")
+        _warn(group, dead, start, "one that still counts precedes them")
 
 
 def _warn(group: str, dead: Source, offset: int, reason: str) -> None:
     warn_of_loss(
         f"if group {group!r} reads its topic again, the dead letters in {dead.topic}/"
-        f"{dead.partition} from offset {offset} on may count again although they were redriven or "
+        f"{dead.partition} from offset {offset} on may count again although they are finished or "
         f"discarded, because {reason}: check them before the next redrive",
         may_raise=False,
     )

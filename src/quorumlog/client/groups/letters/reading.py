@@ -16,11 +16,10 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import (
+    Marks,
     OpenRound,
-    Repeats,
     Stamp,
     Tally,
-    repeats_in,
     tally_in,
     tally_key,
 )
@@ -38,26 +37,27 @@ class LetterRules(NamedTuple):
     Attributes:
         members: the tokens of the members, which were read before ``rounds``.
         rounds: by the name of the writer.
-        repeats: by origin partition.
+        marks: by origin partition.
     """
 
     members: Container[int | None]
     rounds: Mapping[str, OpenRound]
-    repeats: Mapping[int, tuple[Source, Repeats]]
+    marks: Mapping[int, tuple[Source, Marks]]
 
     @classmethod
     async def read(cls, table: AsyncTable[bytes], topic: str) -> "LetterRules":
         """They hold for the dead letters that were appended before this call."""
         members = {each.lease for each in await table.list(keys.MEMBER)}
-        rounds, repeats = {}, {}
+        rounds, marks = {}, {}
         for entry in await table.list(keys.LETTER_ROUND):
             if (open_round := keys.decode(OpenRound, entry.value)) is not None:
                 rounds[entry.key.removeprefix(keys.LETTER_ROUND)] = open_round
-        entries = await table.list(f"{keys.REPEATED}{topic}/")
+        entries = await table.list(f"{keys.LETTER_MARKS}{topic}/")
         for entry in sorted(entries, key=lambda each: each.revision):
-            if (origin := Source.parse(entry.key.removeprefix(keys.REPEATED))) is not None:
-                repeats[origin.partition] = origin, repeats_in(entry.value)
-        return cls(members, rounds, repeats)
+            origin = Source.parse(entry.key.removeprefix(keys.LETTER_MARKS))
+            if origin is not None and (own := keys.decode(Marks, entry.value)) is not None:
+                marks[origin.partition] = origin, own
+        return cls(members, rounds, marks)
 
     def counts(self, dead: Source, letter: ConsumedRecord, group: str, topic: str) -> bool:
         if not is_of_group(letter, group) or self._open_round(letter) is not None:
@@ -65,8 +65,8 @@ class LetterRules(NamedTuple):
         record = original(letter)
         if record.topic != topic:
             return False
-        repeated = self.repeats.get(record.partition)
-        return repeated is None or not is_repeated(*repeated, dead, letter)
+        marked = self.marks.get(record.partition)
+        return marked is None or not has_ended(*marked, dead, letter)
 
     def may_count_later(self, letter: ConsumedRecord) -> bool:
         """Whether its commit may be on its way."""
@@ -80,12 +80,12 @@ class LetterRules(NamedTuple):
         return open_round if stamp.round >= open_round.round else None
 
 
-def is_repeated(origin: Source, repeats: Repeats, dead: Source, letter: ConsumedRecord) -> bool:
-    """Whether the group has gone back to the record of ``letter`` since it gave that up."""
+def has_ended(origin: Source, marks: Marks, dead: Source, letter: ConsumedRecord) -> bool:
+    """Whether the group has finished the record of ``letter`` again since it gave that up."""
     stamp = Stamp.parse(letter.headers.get(headers.COMMIT))
     if stamp is not None and stamp.number != origin.number:
         return False  # it is from an earlier topic with this name
-    return repeats.covers(dead, letter.offset, original(letter).offset)
+    return marks.has_ended(dead, letter.offset, original(letter).offset)
 
 
 class LetterRange(NamedTuple):

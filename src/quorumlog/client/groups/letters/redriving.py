@@ -91,8 +91,9 @@ class Redriver:
         while True:
             transaction = self._table.transaction()
             chosen: list[tuple[Source, int]] = []
+            times_ms: list[int] = []
             for found in await find_ranges(self._services, self._table, self._topic):
-                offsets = await self._offsets_of(found, partition, offset)
+                offsets = await self._offsets_of(found, partition, offset, times_ms)
                 if offsets and await self._exclude(transaction, found, offsets):
                     chosen.append((found.dead, offsets[0]))
             if not chosen:
@@ -108,14 +109,19 @@ class Redriver:
         await self._wake_members()
         return 1
 
-    async def _offsets_of(self, found: LetterRange, partition: int, offset: int) -> list[int]:
+    async def _offsets_of(
+        self, found: LetterRange, partition: int, offset: int, times_ms: list[int]
+    ) -> list[int]:
+        """The copies of the first dead letter with this place, whose time is in ``times_ms``. A
+        topic that was created again has other records there."""
+        offsets = []
         async with aclosing(letters_in(self._services, found, self._group, self._topic)) as letters:
-            wanted = partition, offset
-            return [
-                it.offset
-                async for it in letters
-                if (it.record.partition, it.record.offset) == wanted
-            ]
+            async for record, _, _, at in letters:
+                if (record.partition, record.offset) == (partition, offset):
+                    times_ms.append(record.timestamp_ms)
+                    if record.timestamp_ms == times_ms[0]:
+                        offsets.append(at)
+        return offsets
 
     async def _exclude(
         self, transaction: AsyncTransaction[bytes], found: LetterRange, offsets: list[int]

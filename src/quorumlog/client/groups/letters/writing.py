@@ -62,7 +62,8 @@ class LetterWriter:
         self._counter = counter
         self._waiting: dict[Letter, None] = {}
         self._writer: _Writer | None = None
-        """None also after a round that has failed, whose key has to stay as it is."""
+        self._abandoned: list[_Writer] = []
+        """Those whose last round has no commit. Until their keys say so, no redrive passes it."""
         self._writing = asyncio.Lock()
 
     async def write(self, letter: Letter) -> None:
@@ -77,21 +78,36 @@ class LetterWriter:
 
     async def rest(self) -> None:
         """Delete the writer's key, unless a round needs it."""
+        await self._close_abandoned()
         if self._writer is not None and not self._waiting:
             writer, self._writer = self._writer, None
             with suppress(QuorumlogError):  # it only takes space
                 await self._member.table.delete(round_key(writer.name))
 
+    async def _close_abandoned(self) -> None:
+        for writer in list(self._abandoned):
+            with suppress(QuorumlogError):  # the next call tries again
+                closed = keys.encode(writer.next._replace(member=0))
+                await self._member.table.put(round_key(writer.name), closed)
+                self._abandoned = [each for each in self._abandoned if each is not writer]
+
     async def _write_round(self) -> None:
         member = self._member
+        await self._close_abandoned()
         await self._counter.register()  # so that no error follows the append
         writer = await self._take_writer()
         letters = self._next_letters()
         if writer is None or not letters or writer.next.member != member.id:
             self._writer = writer
             return
-        stored = await gather(*(self._append(each, writer) for each in letters))
-        if not all(each.is_due() for each in letters):
+        is_whole = False
+        try:
+            stored = await gather(*(self._append(each, writer) for each in letters))
+            is_whole = all(each.is_due() for each in letters)
+        finally:
+            if not is_whole:
+                self._abandoned.append(writer)
+        if not is_whole:
             return  # the others are appended again, because a round counts whole or not at all
         for each in letters:
             each.finish()
