@@ -27,7 +27,7 @@ _VALUES: Final = (
     letters.Tally(1, 5, 2, [3]),
     letters.Redrive("d", 4, 0, [1, 2]),
     letters.OpenRound(7, 2),
-    letters.Marks(9, 77, 3, 4, ["t/3/1"], [5], [2], [7]),
+    letters.Marks(9, 77, 70, 3, 4, ["t/3/1"], [5], [2], [7]),
     stuck.Stuck("t/3/1", 4, 1, 99, "no", True),
     stuck._Skips([4], [2]),
 )
@@ -67,7 +67,9 @@ def _check_value(data: bytes) -> None:
     marks = keys.decode(letters.Marks, data) or letters.NO_MARKS
     if len(marks.ends) < letters.MAX_REPEATS:
         repeated = marks.with_repeated(_SOURCE, 9, range(4, 6))
-        expect(repeated.has_ended(_SOURCE, 8, 4), "a repetition ends its dead letters")
+        expect(
+            repeated.has_ended(_SOURCE, 8, 4, marks.first_ms), "a repetition ends its dead letters"
+        )
     reported = stuck.stuck_in(data)
     expect(stuck.stuck_in(stuck.encode_stuck(reported)) == reported, "stuck records are read back")
     found = [

@@ -132,3 +132,39 @@ def test_release_0_7_keeps_the_new_keys_and_omits_what_was_discarded(tmp_path):
     with quorumlog.connect(address) as client:
         assert keys_of(client) == before
         assert client.group("g").describe().dead_letters == {"t": 0}
+
+
+REJECT_ALL = """
+import sys, quorumlog
+
+with quorumlog.connect(sys.argv[1]) as client:
+    with client.consumer("t", group="g", follow=False) as consumer:
+        consumer.work(lambda record: 1 / 0, dead_letter_topic="dead")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_same_topic", [True, False])
+def test_its_dead_letters_end_only_when_their_records_are_finished(tmp_path, is_same_topic):
+    address = f"file:{tmp_path}?exclusive=1"
+
+    def work(client, handler):
+        with client.consumer("t", group="g", follow=False) as consumer:
+            consumer.work(handler, dead_letter_topic="dead")
+
+    with quorumlog.connect(address) as client:
+        client.create_topic("t")
+        client.append_at("t", 0, 0, [b""])
+        work(client, lambda record: 1 / 0)
+        client.append_at("t", 0, 1, [b""])
+    environment = os.environ | {"PYTHONPATH": str(source_of(RELEASE_0_7))}
+    subprocess.run([sys.executable, "-c", REJECT_ALL, address], env=environment, check=True)
+    with quorumlog.connect(address) as client:
+        if is_same_topic:
+            client.group("g").reset("t", 0)
+        else:
+            client.delete_topic("t")
+            client.create_topic("t")
+            client.append_at("t", 0, 0, [b"", b""])
+        work(client, lambda record: None)
+        assert len(list(client.group("g").dead_letters("t"))) == (0 if is_same_topic else 2)

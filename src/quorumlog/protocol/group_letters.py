@@ -72,22 +72,19 @@ class OpenRound(NamedTuple):
 
 
 class Stamp(NamedTuple):
-    """The header with which a dead letter names its commit. ``number`` is that of its origin."""
+    """The header with which a dead letter names its commit."""
 
     writer: str
     round: int
-    number: int
 
     def __str__(self) -> str:
-        return f"{self.writer}/{self.round}/{self.number}"
+        return f"{self.writer}/{self.round}"
 
     @staticmethod
     def parse(header: bytes | None) -> "Stamp | None":
-        writer, *rest = (header or b"").decode("latin-1").split("/")
-        if len(rest) != 2:
-            return None
-        round, number = map(keys.number_of, rest)
-        return None if round is None or number is None else Stamp(writer, round, number)
+        writer, _, rest = (header or b"").decode("latin-1").partition("/")
+        round = keys.number_of(rest)
+        return None if round is None else Stamp(writer, round)
 
 
 class Marks(NamedTuple):
@@ -96,8 +93,10 @@ class Marks(NamedTuple):
     Attributes:
         end: no record from this offset on has a dead letter.
         time_ms: none that has one was appended later.
-        after_redriven, redriven_end: the offsets after the last and after the highest redriven
-            record that a handler has finished, or 0.
+        first_ms: the time of the first record that was repeated. Earlier dead letters with these
+            offsets are from a deleted topic of the same name.
+        after_redriven: the offset after the last redriven record that a handler has finished, if
+            the group was further then, or else 0. ``redriven_end``: after the highest such record.
         dead, ends, starts, stops: an item for each time that the group has finished the records
             from ``start`` to ``stop`` again. Their dead letters before ``end`` in the partition
             ``dead`` no longer count.
@@ -105,6 +104,7 @@ class Marks(NamedTuple):
 
     end: int
     time_ms: int
+    first_ms: int
     after_redriven: int
     redriven_end: int
     dead: list[str]
@@ -112,18 +112,29 @@ class Marks(NamedTuple):
     starts: list[int]
     stops: list[int]
 
-    def has_ended(self, dead: Source, letter_offset: int, record_offset: int) -> bool:
-        return any(
-            letter_offset < end and start <= record_offset < stop and name == str(dead)
+    def has_ended(self, dead: Source, letter_offset: int, offset: int, time_ms: int) -> bool:
+        """``offset`` and ``time_ms`` are those of the record."""
+        return time_ms >= self.first_ms and any(
+            letter_offset < end and start <= offset < stop and name == str(dead)
             for name, end, start, stop in self._repeated()
         )
+
+    def ends_at(self, position: int) -> dict[Source, int]:
+        """The ends of the dead letters for a repetition that has stopped at ``position``."""
+        found = (
+            (Source.parse(name), end) for name, end, _, at in self._repeated() if at == position
+        )
+        return {dead: end for dead, end in found if dead is not None}
 
     def with_letter(self, offset: int, time_ms: int) -> "Marks":
         return self._replace(end=max(self.end, offset + 1), time_ms=max(self.time_ms, time_ms))
 
-    def with_redriven(self, offset: int) -> "Marks":
-        highest = max(self.redriven_end, offset + 1)
-        return self._replace(after_redriven=offset + 1, redriven_end=highest)
+    def with_redriven(self, offset: int, position: int) -> "Marks":
+        after = offset + 1 if offset + 1 < position else 0
+        return self._replace(after_redriven=after, redriven_end=max(self.redriven_end, offset + 1))
+
+    def with_first(self, time_ms: int) -> "Marks":
+        return self._replace(first_ms=min(self.first_ms, time_ms) if self.dead else time_ms)
 
     def with_repeated(self, dead: Source, end: int, offsets: range) -> "Marks":
         kept, start, stop = [], offsets.start, offsets.stop
@@ -143,7 +154,7 @@ class Marks(NamedTuple):
         return zip(self.dead, self.ends, self.starts, self.stops, strict=False)
 
 
-NO_MARKS: Final = Marks(0, 0, 0, 0, [], [], [], [])
+NO_MARKS: Final = Marks(0, 0, 0, 0, 0, [], [], [], [])
 
 
 def round_key(writer: str) -> str:

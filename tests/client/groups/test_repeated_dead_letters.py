@@ -6,7 +6,7 @@ import pytest
 
 from quorumlog import OffsetOutOfRange, Reject, UnsafeChange
 from support.coordinators import on_nodes
-from support.group_members import fill, in_process, send
+from support.group_members import fill, in_process, records_of, send
 from support.group_work import (
     failing_at,
     figures,
@@ -72,14 +72,16 @@ async def test_those_that_finished_ranges_or_a_seek_pass_over_stay(cluster, clie
     assert await listed(client) == [3]
 
 
+@pytest.mark.parametrize("reads", [1, 3, 4])
 @on_nodes(1)
-async def test_an_abort_that_undoes_a_seek_ends_none(cluster, client):
+async def test_an_abort_that_undoes_a_seek_ends_none(cluster, client, reads):
     await fill(client, "in", 1, 3)
     await run(client, failing_at(1))
     await send(client, "in", [b"next"])
     async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
         await consumer.seek(0, 0)
-        await anext(consumer)
+        for _ in range(reads):
+            await anext(consumer)
         await consumer.transaction().abort()
         assert (await anext(consumer)).offset == 3
         await consumer.commit()
@@ -98,10 +100,78 @@ async def test_the_dead_letter_of_a_deleted_record_stays(cluster, client):
     assert (offsets_of(await run(client)), await listed(client)) == ([2, 3], [1])
 
 
+@on_nodes(1)
+async def test_the_dead_letter_of_a_compacted_record_stays(cluster, client):
+    config = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
+    await fill(client, "in", 1, cleanup="compact", config=config)
+    await send(client, "in", [(b"a", b"1"), (b"k", b"bad"), (b"k", b"2")])
+    await run(client, failing_at(1))
+    while len(await records_of(client, "in")) > 2:
+        await asyncio.sleep(1)
+    await client.group("g").reset("in", "earliest")
+    assert (offsets_of(await run(client)), await listed(client)) == ([0, 2], [1])
+
+
+@pytest.mark.parametrize("redrives_first", [False, True])
+@on_nodes(1)
+async def test_the_next_owner_continues_a_replay_that_has_left_finished_ranges(
+    cluster, client, redrives_first
+):
+    await fill(client, "in", 1, 6)
+    await run(client, failing_at(3))
+    group, done = client.group("g"), []
+    await group.reset("in", 0)
+    if redrives_first:
+        await group.redrive("in")
+
+    async def handle(record):
+        await waiting_at(0)(record)
+        done.append(record.offset)
+
+    async with working(client, handle, concurrency=4):
+        await asyncio.sleep(2)
+    done += offsets_of(await run(client))
+    assert (sorted(done), await group.redrive("in")) == (list(range(6)), 0)
+
+
+@on_nodes(1)
+async def test_a_topic_that_is_created_again_revives_none(cluster, client):
+    await fill(client, "in", 1, 3)
+    await run(client, failing_at(1))
+    await client.group("g").reset("in", 0)
+    await run(client)
+    await client.delete_topic("in")
+    await fill(client, "in", 1, 1)
+    await run(client)
+    assert await client.group("g").redrive("in") == 0
+
+
+@on_nodes(1)
+async def test_the_marks_take_no_room_in_the_transaction_of_a_program(cluster, client):
+    await fill(client, "in", 20, 1)
+    await run(client, failing_at(0))
+    await client.group("g").reset("in", 0)
+    other = client.table("other")
+    await other.put("first", b"")
+    async with client.group_consumer("in", "g", auto_commit_s=None) as consumer:
+        for _ in range(20):
+            await anext(consumer)
+        transaction = consumer.transaction()
+        for number in range(980):
+            transaction.put_in(other, str(number), b"")
+        await transaction.commit()
+    assert await listed(client) == []
+
+
 @on_nodes(3)
 async def test_a_partition_that_is_down_holds_up_no_other(cluster, client):
     await fill(client, "in", 3, 2, replicas=1)
-    await run(client, failing_at(1))
+
+    async def reject_some(record):
+        if record.offset == 1 and record.partition != 1:
+            raise Reject
+
+    await run(client, reject_some)
     await client.group("g").reset("in", 0, partitions=[0])
     down = cluster.leader(cluster.metadata.partition("in", 1).group)
     cluster.crash(down)
@@ -111,12 +181,12 @@ async def test_a_partition_that_is_down_holds_up_no_other(cluster, client):
         got.append(record.offset)
 
     async with working(client, handle):
-        await asyncio.sleep(8)
+        await asyncio.sleep(5)
         assert got == [0, 1]
         cluster.restart(down)
         await asyncio.sleep(15)
     found = [each.record.partition async for each in client.group("g").dead_letters("in")]
-    assert sorted(found) == [1, 2]
+    assert found == [2]
 
 
 # -- programs that store their own offsets -----------------------------------------------------
@@ -242,3 +312,17 @@ async def test_an_offset_that_only_dead_letters_follow_is_accepted(cluster, clie
     ledger.next = 5
     await ledger.serve(client)
     assert ledger.booked == [0, 1, 2, 3, 5]
+
+
+@on_nodes(1)
+async def test_so_is_one_that_ignored_records_follow_only_after_the_redrive(cluster, client):
+    await fill(client, "in", 1, 3)
+    ledger = Ledger(lowers=False)
+    await ledger.serve(client, bad=[2])
+    await client.group("g").redrive("in")
+    await run(client)
+    ledger.next = 3
+    await send(client, "in", [b"stores no offset"])
+    await run(client)
+    await ledger.serve(client)
+    assert ledger.booked == [0, 1, 3]

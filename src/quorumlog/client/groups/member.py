@@ -180,7 +180,7 @@ class Owned:
             them. ``committed_finished`` are those that the group has.
         newest_ms: when the last record that ``work`` has taken was appended.
         marks: what is known of its dead letters. Each commit stores them, and the group has
-            ``committed_marks``.
+            ``committed_marks``. Unless ``has_all_marks``, release 0.7 may have written more.
         repetition: the next records that may have dead letters, which their commit ends.
         redrives: the redriven records that ``work`` is delivering. Each commit stores what is left.
     """
@@ -199,6 +199,7 @@ class Owned:
     newest_ms: int = 0
     marks: Marks | None = None
     committed_marks: Marks | None = None
+    has_all_marks: bool = False
     repetition: "Repetition | None" = None
     redrives: "dict[str, Progress]" = field(default_factory=dict)
 
@@ -209,9 +210,9 @@ class Owned:
     def note_letter(self, record: ConsumedRecord[Any]) -> None:
         self.marks = (self.marks or NO_MARKS).with_letter(record.offset, record.timestamp_ms)
 
-    def note_redriven(self, record: ConsumedRecord[Any]) -> None:
+    def note_redriven(self, record: ConsumedRecord[Any], position: int) -> None:
         self.note_letter(record)  # which an earlier release has not noted
-        self.marks = (self.marks or NO_MARKS).with_redriven(record.offset)
+        self.marks = (self.marks or NO_MARKS).with_redriven(record.offset, position)
 
     def is_repeating(self, offset: int) -> bool:
         return self.repetition is not None and offset in self.repetition.offsets
@@ -220,11 +221,14 @@ class Owned:
         """The records before ``position`` are finished, so their earlier dead letters end."""
         if self.repetition is None or self.marks is None:
             return
-        offsets, ends = self.repetition
-        if done := range(offsets.start, min(position, self.reader.next_offset, offsets.stop)):
+        offsets, first_ms, ends = self.repetition
+        stop = min(position, self.reader.next_offset, offsets.stop)
+        # Even without a record, this tells the next owner that the finished ranges were repeated.
+        if stop > offsets.start or (stop == offsets.start and self.finished.end > stop):
+            self.marks = self.marks.with_first(first_ms)
             for dead, end in ends.items():
-                self.marks = self.marks.with_repeated(dead, end, done)
-            rest = range(done.stop, offsets.stop)
+                self.marks = self.marks.with_repeated(dead, end, range(offsets.start, stop))
+            rest = range(stop, offsets.stop)
             self.repetition = self.repetition._replace(offsets=rest) if rest else None
 
     def begin_redrive(self, progress: "Progress") -> None:
@@ -241,11 +245,14 @@ Beside = Callable[[AsyncTransaction[bytes]], Awaitable[None]]
 class _Commit:
     """What one commit stores for a partition. It writes only what the group does not have."""
 
-    def __init__(self, owned: Owned, position: int, finished: FinishedRanges) -> None:
+    def __init__(
+        self, owned: Owned, position: int, finished: FinishedRanges, marks: Marks | None
+    ) -> None:
+        """``marks``: None leaves them as they are."""
         self.position = position
         self._owned = owned
         self._finished = finished
-        self._marks = owned.marks
+        self._marks = marks
         self._redrives = {each: each.value() for each in owned.redrives.values()}
 
     @property
@@ -258,11 +265,12 @@ class _Commit:
 
     @property
     def changes_marks(self) -> bool:
-        return self._marks != self._owned.committed_marks
+        return self._marks not in (None, self._owned.committed_marks)
 
     @property
     def ends_letters(self) -> bool:
-        before, after = self._owned.committed_marks or NO_MARKS, self._marks or NO_MARKS
+        before = self._owned.committed_marks or NO_MARKS
+        after = self._marks or before
         return (before.ends, before.starts, before.stops) != (after.ends, after.starts, after.stops)
 
     @property
@@ -288,7 +296,7 @@ class _Commit:
 
     def note_stored(self) -> None:
         self._owned.committed, self._owned.committed_finished = self.position, self._finished
-        self._owned.committed_marks = self._marks
+        self._owned.committed_marks = self._marks or self._owned.committed_marks
         for redrive, value in self._redrives.items():
             redrive.note_stored(value)
 
@@ -570,6 +578,7 @@ class Member(Generic[V]):
         )
         if (marks := entries.get(marks_key(source))) is not None:
             owned.marks = owned.committed_marks = keys.decode(Marks, marks.value)
+            owned.has_all_marks = older_members.is_trusted(marks, entries.get(keys.GENERATION))
         ranges = entries.get(finished_key(source))
         if ranges is not None and ranges.revision == served:
             owned.committed_finished = decode_ranges(ranges.value, position)
@@ -1137,14 +1146,18 @@ class Member(Generic[V]):
         await self._store(positions)
 
     async def _find_repetitions(self, readers: Mapping[Owned, PartitionReader[Any]]) -> None:
-        starts = {
-            each: max(reader.next_offset, each.finished.end) for each, reader in readers.items()
-        }
-        wanted = {
-            each.source: (start, each.marks)
-            for each, start in starts.items()
-            if each.marks is None or start < each.marks.end
-        }
+        wanted: dict[Source, tuple[int, Marks | None]] = {}
+        continued: dict[Owned, Mapping[Source, int]] = {}
+        for owned, reader in readers.items():
+            start, marks = reader.next_offset, owned.marks
+            if owned.finished.end > start:
+                # These are not delivered. But an earlier owner may have repeated them.
+                continued[owned] = {} if marks is None else marks.ends_at(start)
+                start = start if continued[owned] else owned.finished.end
+            if marks is None or not owned.has_all_marks:
+                wanted[owned.source] = start, None
+            elif start < marks.end:
+                wanted[owned.source] = start, marks
         if not wanted:
             return
         from quorumlog.client.groups.letters.repeats import find_repetitions
@@ -1154,10 +1167,13 @@ class Member(Generic[V]):
         for owned, reader in readers.items():
             if (repetition := found.get(owned.source)) is None:
                 continue
-            if owned.marks is None:  # any record so far may have a dead letter of release 0.7
-                owned.marks = NO_MARKS._replace(end=repetition.offsets.stop, time_ms=now_ms)
+            if owned.marks is None or not owned.has_all_marks:  # so any record may have one
+                last = repetition.offsets.stop - 1
+                owned.marks = (owned.marks or NO_MARKS).with_letter(last, now_ms)
+                owned.has_all_marks = True
             if repetition.offsets and owned.reader is reader:
-                owned.repetition = repetition
+                ends = continued.get(owned) or repetition.ends
+                owned.repetition = repetition._replace(ends=ends)
 
     def _recount(self, topic: str) -> None:
         if self._recounts is None:
@@ -1244,6 +1260,8 @@ class Member(Generic[V]):
         if self._storing is not None and not self._storing.done():
             self.leave("a transaction was aborted while a commit was on its way")
         elif not self._is_closed:
+            for owned in [each for each in self._owned.values() if each.repetition]:
+                self._check_again(owned, owned.committed)  # what it has read is not finished
             for owned in [each for each in self._owned.values() if each.is_uncommitted]:
                 self.move(owned.place, owned.committed)
                 self.generation += 1
@@ -1269,7 +1287,12 @@ class Member(Generic[V]):
                 return await self._store({each: each.reader.processed_offset for each in owned})
             self.mark_processed()
             positions = {each: each.reader.next_offset for each in self._owned.values()}
-            return await self._store(positions, (), outputs)
+            moved = await self._store(positions, (), outputs)
+            if outputs is not None and self.work is None:  # `work` commits at intervals
+                marked = [it for it in self._owned.values() if it.marks != it.committed_marks]
+                with suppress(QuorumlogError):  # the outputs are stored, and the member has left
+                    await self._store({each: each.requested for each in marked})
+            return moved
         finally:
             self.known_generation = self.generation
 
@@ -1332,7 +1355,8 @@ class Member(Generic[V]):
             ranges = owned.finished.above(position, count)
             room -= len(ranges.edges) // 2
             owned.note_repeated(position)
-            commits[owned] = _Commit(owned, position, ranges)
+            # The program's outputs may fill a transaction.
+            commits[owned] = _Commit(owned, position, ranges, None if outputs else owned.marks)
         attempt = self._try(lease, commits, released, outputs, beside)
         storing = self._tasks.start(attempt, self.group)
         self._storing = storing

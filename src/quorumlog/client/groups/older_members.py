@@ -15,9 +15,10 @@ from quorumlog.errors import ComparisonFailed
 from quorumlog.protocol import group_keys as keys
 
 
-def is_trusted(ranges: Entry[bytes], generation: Entry[bytes] | None) -> bool:
+def is_trusted(stored: Entry[bytes], generation: Entry[bytes] | None) -> bool:
+    """Whether no older member can have had the partition since a commit wrote ``stored``."""
     after = None if generation is None else keys.number_of(generation.value)
-    return after is not None and ranges.revision > after
+    return after is not None and stored.revision > after
 
 
 async def next_generation(table: AsyncTable[bytes]) -> AsyncTransaction[bytes]:

@@ -204,7 +204,9 @@ class GroupSource(TopicSource):
             for record in filter(None, map(window.unfinished.get, offsets)):
                 self._skips.note_finished(record)
                 if record.is_redriven:
-                    owned.note_redriven(record)
+                    owned.note_redriven(
+                        record, self.window.committable(partition, owned.reader.next_offset)
+                    )
 
     def _finish(self, partition: Hashable, offsets: Sequence[int]) -> None:
         self.window.finish(partition, offsets)

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
-from quorumlog.client.groups.letters.reading import has_ended, is_of_group, records_in
+from quorumlog.client.groups.letters.reading import is_of_group, records_in
 from quorumlog.client.groups.member import Member, Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
@@ -202,7 +202,8 @@ class Redeliveries:
         if not is_of_group(letter, self._member.group) or record.topic != owned.place.topic:
             return  # its topic has lost records, and has given the offset to another
         await self._wait_for_repetition(owned, record.offset)
-        if owned.marks and has_ended(owned.source, owned.marks, progress.redrive.dead, letter):
+        place = progress.redrive.dead, letter.offset, record.offset, record.timestamp_ms
+        if owned.marks and owned.marks.has_ended(*place):
             return progress.skip([letter.offset])
         noted = keys.number_of(letter.headers.get(ORIGIN_VERSION))
         known = -1 if noted is None else noted

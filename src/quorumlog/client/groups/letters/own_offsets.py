@@ -32,8 +32,12 @@ async def check_seek(
         and marks.after_redriven == passed.start
         and (passed.stop > marks.end or marks.redriven_end > passed.start)
     )
-    # A killed member and release 0.7 have not noted their redriven records.
-    if is_lowered or await _search(services, table, group, origin, passed):
+    if not is_lowered:
+        # A killed member and release 0.7 have not noted their redriven records.
+        has_noted = marks is not None and marks.redriven_end > 0
+        if not has_noted or await table.list(f"{keys.REDRIVEN}{origin}/", limit=1):
+            is_lowered = await _search(services, table, group, origin, passed)
+    if is_lowered:
         reset = command_line(
             "quorumlog group reset {} --topic {} --partition {} --to {}",
             *(group, origin.topic, str(origin.partition), str(passed.start)),

@@ -37,26 +37,26 @@ class LetterRules(NamedTuple):
     Attributes:
         members: the tokens of the members, which were read before ``rounds``.
         rounds: by the name of the writer.
-        marks: by origin partition.
+        marks: by origin partition, also those of earlier topics with its name.
     """
 
     members: Container[int | None]
     rounds: Mapping[str, OpenRound]
-    marks: Mapping[int, tuple[Source, Marks]]
+    marks: Mapping[int, Sequence[Marks]]
 
     @classmethod
     async def read(cls, table: AsyncTable[bytes], topic: str) -> "LetterRules":
         """They hold for the dead letters that were appended before this call."""
         members = {each.lease for each in await table.list(keys.MEMBER)}
-        rounds, marks = {}, {}
+        rounds: dict[str, OpenRound] = {}
+        marks: dict[int, list[Marks]] = {}
         for entry in await table.list(keys.LETTER_ROUND):
             if (open_round := keys.decode(OpenRound, entry.value)) is not None:
                 rounds[entry.key.removeprefix(keys.LETTER_ROUND)] = open_round
-        entries = await table.list(f"{keys.LETTER_MARKS}{topic}/")
-        for entry in sorted(entries, key=lambda each: each.revision):
+        for entry in await table.list(f"{keys.LETTER_MARKS}{topic}/"):
             origin = Source.parse(entry.key.removeprefix(keys.LETTER_MARKS))
             if origin is not None and (own := keys.decode(Marks, entry.value)) is not None:
-                marks[origin.partition] = origin, own
+                marks.setdefault(origin.partition, []).append(own)
         return cls(members, rounds, marks)
 
     def counts(self, dead: Source, letter: ConsumedRecord, group: str, topic: str) -> bool:
@@ -65,8 +65,8 @@ class LetterRules(NamedTuple):
         record = original(letter)
         if record.topic != topic:
             return False
-        marked = self.marks.get(record.partition)
-        return marked is None or not has_ended(*marked, dead, letter)
+        place = dead, letter.offset, record.offset, record.timestamp_ms
+        return not any(each.has_ended(*place) for each in self.marks.get(record.partition, ()))
 
     def may_count_later(self, letter: ConsumedRecord) -> bool:
         """Whether its commit may be on its way."""
@@ -78,14 +78,6 @@ class LetterRules(NamedTuple):
         if stamp is None or (open_round := self.rounds.get(stamp.writer)) is None:
             return None
         return open_round if stamp.round >= open_round.round else None
-
-
-def has_ended(origin: Source, marks: Marks, dead: Source, letter: ConsumedRecord) -> bool:
-    """Whether the group has finished the record of ``letter`` again since it gave that up."""
-    stamp = Stamp.parse(letter.headers.get(headers.COMMIT))
-    if stamp is not None and stamp.number != origin.number:
-        return False  # it is from an earlier topic with this name
-    return marks.has_ended(dead, letter.offset, original(letter).offset)
 
 
 class LetterRange(NamedTuple):

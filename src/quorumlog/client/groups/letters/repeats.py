@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from typing import Final, NamedTuple
 
+from quorumlog.client.consuming.fetch_calls import losses_in
 from quorumlog.client.groups.joining import GroupServices, sources_of
 from quorumlog.client.groups.letters.reading import (
     LetterRange,
@@ -16,10 +17,10 @@ from quorumlog.client.groups.letters.reading import (
     find_ranges,
     letters_in,
 )
-from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import ComparisonFailed, InvariantViolation, QuorumlogError
+from quorumlog.errors import ComparisonFailed, InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import (
@@ -29,21 +30,28 @@ from quorumlog.protocol.group_letters import (
     tally_in,
     tally_key,
 )
+from quorumlog.protocol.topic_config import COMPACT
+from quorumlog.protocol.topic_id import text_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import gather
 from quorumlog.scalars import datetime_of
+from quorumlog.types import Start
 
 _log = get_logger(__name__)
 
+_LOOKUP_S: Final = 2.0
+_LOOKUP_PER_PARTITION_S: Final = 0.01
+"""A partition without a leader holds up the others of a new assignment for this time."""
 _REST_PER_SCAN: Final = 10
 """Between two recounts, a member rests this many times as long as the first has taken."""
 
 
 class Repetition(NamedTuple):
     """The offsets from a member's position on whose records may have dead letters. These are before
-    ``ends`` in their partitions."""
+    ``ends`` in their partitions. ``first_ms`` is the time of the first such record."""
 
     offsets: range
+    first_ms: int
     ends: Mapping[Source, int]
 
 
@@ -53,21 +61,32 @@ async def find_repetitions(
     group: str,
     starts: Mapping[Source, tuple[int, Marks | None]],
 ) -> dict[Source, Repetition]:
-    """``starts`` has the next offset that each partition delivers, and its marks. After an error, a
-    partition is omitted, so its dead letters stay."""
+    """``starts`` has the next offset that each partition delivers, and its marks. A partition that
+    fails or is late is omitted, so its dead letters stay."""
     found: dict[Source, Repetition] = {}
+    turns = asyncio.Semaphore(PARALLEL_CALLS)
 
-    async def find(origin: Source, ends: Mapping[Source, int]) -> None:
+    async def find(origin: Source, layout: TopicLayout, ends: Mapping[Source, int]) -> None:
+        async with turns:
+            with _logged(group):
+                offsets, first_ms = await _offsets_in(services, origin, layout, *starts[origin])
+                found[origin] = Repetition(offsets, first_ms, ends)
+
+    async def find_in(topic: str, ends: Mapping[Source, int]) -> None:
         with _logged(group):
-            offsets = range(starts[origin][0], await _end_of(services, origin, starts[origin][1]))
-            found[origin] = Repetition(offsets, ends)
+            # A replay omits compacted records, of which the dead letter may be the only copy.
+            if COMPACT not in (await services.topic_config(topic)).cleanup:
+                layout = await services.layout(topic)
+                origins = [each for each in sources_of(topic, layout) if each in starts]
+                await gather(*(find(each, layout, ends) for each in origins))
 
     with _logged(group):
-        ends = await _letter_ends(table, {each.topic for each in starts})
-        origins = [each for each in starts if ends.get(each.topic)]
-        for first in range(0, len(origins), PARALLEL_CALLS):
-            some = origins[first : first + PARALLEL_CALLS]
-            await gather(*(find(each, ends[each.topic]) for each in some))
+        by_topic = await _letter_ends(table, {each.topic for each in starts})
+        try:
+            async with asyncio.timeout(_LOOKUP_S + _LOOKUP_PER_PARTITION_S * len(starts)):
+                await gather(*(find_in(topic, ends) for topic, ends in by_topic.items() if ends))
+        except TimeoutError:
+            raise Unavailable("a partition has not told which records it repeats") from None
     return found
 
 
@@ -91,16 +110,20 @@ async def _letter_ends(table: AsyncTable[bytes], topics: set[str]) -> dict[str, 
     return by_topic
 
 
-async def _end_of(services: GroupServices, origin: Source, marks: Marks | None) -> int:
-    """The offset after the last record of a partition that can have a dead letter."""
-    layout = await services.layout(origin.topic)
-    if origin not in sources_of(origin.topic, layout):
-        return 0
-    place = TopicPartition(origin.topic, origin.partition)
-    if marks is None:  # earlier releases store none
-        return await services.offset(place, layout.id, "latest")
+async def _offsets_in(
+    services: GroupServices, origin: Source, layout: TopicLayout, start: int, marks: Marks | None
+) -> tuple[range, int]:
+    """The offsets from ``start`` on that can have dead letters, and the time of the first."""
+    place = origin.topic, origin.partition
     # If the partition has lost its end, later records have the offsets of those that were given up.
-    return min(await services.offset(place, layout.id, datetime_of(marks.time_ms + 1)), marks.end)
+    last: Start = "latest" if marks is None else datetime_of(marks.time_ms + 1)
+    listed = await services.fetches.list_offsets(*place, last, layout.id)
+    stops = [listed.offset, *(each.start for each in losses_in(listed) if each.stop > start)]
+    offsets = range(start, min(stops if marks is None else [*stops, marks.end]))
+    if not offsets:
+        return offsets, 0
+    batches = await services.fetches.fetch(*place, start, 1, 0, text_of(layout.id))
+    return (offsets, batches[0].timestamp_ms) if batches else (range(offsets.stop, offsets.stop), 0)
 
 
 class Recounts:
@@ -150,9 +173,11 @@ class Recounts:
             tally = tally_in(entry.value)
             if (tally.start, tally.copies) != (before.start, before.copies):
                 return self.add(topic)  # a redrive has taken some meanwhile
-            tally = tally._replace(letters=max(tally.letters - before.letters, 0) + count)
-            if tally.end == before.end:  # so no other member's correction is made twice
-                tally = tally._replace(letters=count)
+            if tally.end > before.end:  # at most these are new
+                self.add(topic)
+            tally = tally._replace(
+                letters=min(tally.letters, count + max(tally.end - before.end, 0))
+            )
             with suppress(ComparisonFailed):
                 transaction = self._table.transaction().if_revision(key, entry.revision)
                 await transaction.put(key, keys.encode(tally)).commit()

@@ -154,8 +154,7 @@ class LetterWriter:
         return writer
 
     async def _append(self, letter: Letter, writer: _Writer) -> tuple[str, int]:
-        owned = self._member.owned(letter.place)
-        stamp = Stamp(writer.name, writer.next.round, 0 if owned is None else owned.source.number)
+        stamp = Stamp(writer.name, writer.next.round)
         return await self._counter.place_of(
             letter.place.topic, await letter.append({COMMIT: stamp})
         )
