@@ -43,7 +43,7 @@ from upgrade.release import (
 )
 
 IGNORED_BY_RELEASE_0_7 = {
-    *("key failed/", "key lost/", "key picked/"),  # test_queue_changes.py
+    *("key failed/", "key lost/", "key picked/", "key ahead/"),  # test_queue_changes.py
     *("key checks-ranges", "key letter-round/", "key letter-marks/"),  # test_dead_letters.py
     *("key skip/", "key stuck/"),
 }

@@ -23,6 +23,7 @@ from quorumlog.client.reports.documents import (
     reset_document,
 )
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol.stuck_records import IN_A_BATCH
 from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
@@ -136,6 +137,8 @@ def _print_stuck(info: "GroupInfo") -> None:
             *(info.name, partition.topic, str(partition.partition), str(record.offset)),
         )
         print(f"to give up a record that can never succeed, run `{command}`")
+        if any(each.reason.startswith(IN_A_BATCH) for _, each in stuck):
+            print("a batch is named by its first record, but a later one may be at fault")
 
 
 def _print_out_of_range(info: "GroupInfo") -> None:

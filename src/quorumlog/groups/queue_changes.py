@@ -30,6 +30,7 @@ from quorumlog.protocol.pending_jobs import (
 from quorumlog.protocol.queue_notes import (
     MAX_PICKED_RANGES,
     Failure,
+    ahead_key,
     death_key,
     encode_picked,
     is_picked,
@@ -96,6 +97,8 @@ class QueueChanges:
                 both = f"{reason}: {failure.reason}".encode()
                 reason = both[:MAX_REASON_BYTES].decode(errors="ignore")
             _write_states(changes, source, chunk, [each for each in states if each != skipped])
+            if ahead_key(source, offset) in changes.state.rows:
+                changes.write(ahead_key(source, offset), None)
             death = Death(topic, skipped[ATTEMPTS], reason)
             changes.write(death_key(source, offset), keys.encode(death))
         return True
@@ -137,6 +140,7 @@ class QueueChanges:
                 chunk = offsets.start // CHUNK
                 added = state_of(Pending(dead, offsets.start, 0, 0, len(letter.encoded), 0))
                 _write_states(changes, dead, chunk, [*self._states(dead, chunk), added])
+                changes.write(ahead_key(dead, offsets.start), encode_states([added]))
         return True
 
     async def _accept_loss(self, source: Source) -> bool:

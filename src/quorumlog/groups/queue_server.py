@@ -82,7 +82,7 @@ _FIRST_READ_S: Final = 0.2
 """The longest wait for the first reads of all lanes, before a queue delivers."""
 _UNREADABLE_MS: Final = 5000
 """The delay of a record whose content cannot be read now."""
-_UNREADABLE: Final = "the node cannot read the record"
+_UNREADABLE: Final = "the record cannot be read"
 _CLOCK_CHECK_S: Final = 1.0
 """The longest wait of a queue with delayed records, because the wall clock can jump."""
 _WARNING_INTERVAL_S: Final = 60.0

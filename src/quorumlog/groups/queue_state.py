@@ -78,7 +78,7 @@ from quorumlog.protocol.pending_jobs import (
     state_of,
     states_in,
 )
-from quorumlog.protocol.queue_notes import Failure, death_key, is_picked, picked_in
+from quorumlog.protocol.queue_notes import Failure, ahead_key, death_key, is_picked, picked_in
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.runtime.budgets import Account
 from quorumlog.tables.changes import Changes
@@ -145,6 +145,7 @@ class Lane:
         has_position: the table has its position. Otherwise it begins wherever the partition does.
         deleted: for fresh records without content, the number of lost jobs that they stand for.
         picked: the dead letters that a redrive omits. They can have states beyond ``position``.
+        ahead: the unfinished jobs that were redriven alone.
         failure: that of its first job that waits after an attempt.
     """
 
@@ -162,6 +163,7 @@ class Lane:
     has_position: bool = False
     deleted: dict[int, int] = field(default_factory=dict)
     picked: list[range] = field(default_factory=list)
+    ahead: set[int] = field(default_factory=set)
     failure: Failure | None = None
 
     def records(self, chunk: int) -> dict[int, Pending]:
@@ -224,6 +226,7 @@ class QueueState:
         self._moved: dict[Lane, None] = {}
         self._deaths: list[tuple[Pending, str]] = []
         self._failed: dict[Lane, None] = {}
+        self._finished_ahead: list[Pending] = []
         self.lost: Counter[Source] = Counter()
         """The jobs that were found deleted since the last :meth:`write`."""
 
@@ -241,8 +244,9 @@ class QueueState:
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
         prefix = f"{keys.PENDING}{source}/"
+        dropped = _find_ahead(state, lane)
         chunks = (
-            self._load_chunk(lane, chunk, row.value or b"")
+            self._load_chunk(lane, chunk, (row.value or b"") + dropped.pop(chunk, b""))
             for key, row in rows_in_pages(state, prefix)
             if (chunk := keys.number_of(key[len(prefix) :])) is not None
             if key == f"{prefix}{chunk}"
@@ -258,6 +262,8 @@ class QueueState:
                 for key_hash, offset in further:
                     lane.order.add(key_hash, offset)
                 yield
+        for number, value in dropped.items():  # these have no keys to keep in order
+            self._load_chunk(lane, number, value)
         # Only now is it known which record of a key is the first.
         for count, number in enumerate(sorted(lane.dormant), 1):
             self._resume_chunk(lane, number)
@@ -458,6 +464,9 @@ class QueueState:
         lane = self._let_go(record)
         self._remove(lane, record)
         record.content = None
+        if record.offset in lane.ahead:
+            lane.ahead.remove(record.offset)
+            self._finished_ahead.append(record)
         if lane.failure is not None and lane.failure.offset == record.offset:
             lane.failure, self._failed[lane] = None, None
         if lane.order is not None and record.key_hash:
@@ -611,10 +620,28 @@ class QueueState:
         for lane in self._failed:
             failure = None if lane.failure is None else keys.encode(lane.failure)
             changes.write(f"{keys.FAILED}{lane.source}".encode(), failure)
+        for record in self._finished_ahead:
+            changes.write(ahead_key(record.source, record.offset), None)
+        self._finished_ahead.clear()
         for source, count in self.lost.items():
             add_lost(changes, source, count)
         self._changed_chunks, self._moved, self._deaths, self._failed = {}, {}, [], {}
         self.lost.clear()
+
+
+def _find_ahead(state: TableState, lane: Lane) -> dict[int, bytes]:
+    """Fill ``lane.ahead``, and return by chunk those of its states that a downgrade has dropped."""
+    dropped: dict[int, bytes] = {}
+    for key, row in rows_in_pages(state, f"{keys.AHEAD}{lane.source}/"):
+        if (offset := keys.number_of(key.rpartition("/")[2])) is None:
+            continue
+        lane.ahead.add(offset)
+        chunk, place = divmod(offset, CHUNK)
+        states = states_in(value_of(state, f"{keys.PENDING}{lane.source}/{chunk}") or b"")
+        if offset >= lane.position and all(each[PLACE] != place for each in states):
+            own = [each for each in states_in(row.value or b"") if each[PLACE] == place]
+            dropped[chunk] = dropped.get(chunk, b"") + encode_states(own)
+    return dropped
 
 
 def _failure_in(state: TableState, source: Source) -> Failure | None:

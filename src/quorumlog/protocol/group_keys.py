@@ -43,6 +43,7 @@ key                                 value
 ``failed/`` source                  :class:`~quorumlog.protocol.queue_notes.Failure`
 ``lost/`` source                    the number of jobs that were deleted before they were finished
 ``picked/`` source                  single dead letters: :mod:`quorumlog.protocol.queue_notes`
+``ahead/`` source ``/`` offset      the first state of an unfinished job that was redriven alone
 ``reset``                           empty. A change makes the leader read all keys again
 ==================================  =============================================================
 
@@ -93,11 +94,12 @@ BLOCKED: Final = "blocked/"
 FAILED: Final = "failed/"
 LOST: Final = "lost/"
 PICKED: Final = "picked/"
+AHEAD: Final = "ahead/"
 RESET: Final = "reset"
 
 _OF_TOPICS: Final = (
     *(POSITION, FINISHED, KAFKA_COMMIT, KAFKA_PENDING),
-    *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED, FAILED, LOST, PICKED),
+    *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED, FAILED, LOST, PICKED, AHEAD),
     *(LETTERS, REDRIVEN, LETTER_MARKS, SKIP),
 )
 """The keys with a group's progress in the topic whose name follows."""

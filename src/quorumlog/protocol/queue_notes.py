@@ -66,6 +66,11 @@ def count_picked(picked: Sequence[range], start: int) -> int:
     return sum(len(range(max(each.start, start), each.stop)) for each in picked)
 
 
+def ahead_key(source: Source, offset: int) -> bytes:
+    """Release 0.7 drops the states beyond the position. This key lets a later one restore them."""
+    return f"{keys.AHEAD}{source}/{offset}".encode()
+
+
 def death_key(source: Source, offset: int) -> bytes:
     """With leading zeros, so that dead letters keep the order of their partition."""
     return f"{keys.DEAD}{source}/{offset:019}".encode()

@@ -9,6 +9,8 @@ from quorumlog.protocol.group_keys import Source
 
 MAX_STUCK: Final = 5
 """The records that are named for one partition."""
+IN_A_BATCH: Final = "in a batch of"
+"""Begins the reason of a record that is only the first of those that have failed together."""
 MAX_SKIPS: Final = 1000
 """The requests that can wait for one partition."""
 SKIP_TTL_S: Final = 86_400

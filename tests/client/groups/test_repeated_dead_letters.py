@@ -40,6 +40,20 @@ async def test_finishing_a_record_again_ends_its_dead_letter(cluster, client, go
 
 
 @on_nodes(1)
+async def test_work_commits_at_once_when_it_has_repeated_the_last_of_them(cluster, client):
+    await fill(client, "in", 1, 3)
+    await run(client, failing_at(2))
+    await client.group("g").reset("in", 2)
+
+    async def main(own):
+        await own.group_consumer("in", "g", auto_commit_s=60).work(failing_at())
+
+    async with in_process(cluster, main):
+        await asyncio.sleep(2)
+    assert await listed(client) == []
+
+
+@on_nodes(1)
 async def test_a_reset_that_is_undone_ends_only_those_that_were_passed(cluster, client):
     await fill(client, "in", 1, 5)
     await run(client, failing_at(0, 2, 4))

@@ -93,6 +93,26 @@ async def test_a_queue_opens_while_its_dead_letter_topic_is_down(cluster, client
         assert (await queue.get(20)).offset == 0
 
 
+@on_nodes(1)
+async def test_redriven_records_outlive_their_topic(cluster, client):
+    await fill(client, "in", 3, 1)
+    await run(client, reject)
+    await client.group("g").redrive("in")
+    await client.delete_topic("in")
+    await fill(client, "in", 2)
+    assert [each.is_redriven for each in await run(client)] == [True] * 3
+    assert await run(client) == []
+
+
+@on_nodes(1)
+async def test_a_new_queue_warns_of_a_compacted_dead_letter_topic(cluster, client):
+    await fill(client, "in", 1)
+    await fill(client, "in.g.dead-letters", 1, cleanup="compact")
+    with pytest.warns(RuntimeWarning, match="only the last dead letter of each key"):
+        async with client.queue("in", "g") as queue:
+            await queue.open()
+
+
 async def leave_unfinished(client, *offsets):
     """Of five dead letters, four are redriven, and all of these but ``offsets`` are finished."""
     await fill(client, "in", 1, 5)

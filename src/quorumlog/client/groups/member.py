@@ -74,6 +74,7 @@ from quorumlog.errors import (
     Closed,
     ComparisonFailed,
     InvalidArgument,
+    InvariantViolation,
     LeaseEnded,
     QuorumlogError,
     TopicRecreated,
@@ -1125,6 +1126,8 @@ class Member(Generic[V]):
                 try:
                     await self._commit_repetition(readers)
                     await self._find_repetitions(readers)
+                except InvariantViolation:
+                    raise
                 except QuorumlogError as error:
                     self.leave(f"a commit has failed: {error}", lease)
                 for owned, reader in readers.items():

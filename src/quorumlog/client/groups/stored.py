@@ -81,6 +81,7 @@ class StoredGroup:
         self._failures: dict[Source, Failure] = {}
         self._queue_notes: dict[Source, list[str]] = {}
         self._finished_keys: list[str] = []
+        self._ahead_keys: dict[Source, list[str]] = {}
         self._skips: set[Source | None] = set()
         self._notes: list[Source] = []
         """The partitions with a note of a commit of Kafka's protocol."""
@@ -130,6 +131,8 @@ class StoredGroup:
             self._add_assignment(entry)
         elif prefix == keys.STUCK:
             self._add_stuck(entry)
+        elif prefix == keys.AHEAD and (ahead := keys.parse_numbered(entry.key, keys.AHEAD)):
+            self._ahead_keys.setdefault(ahead[0], []).append(entry.key)
         elif prefix == keys.SKIP:
             self._skips.add(source)
         elif prefix in (keys.FAILED, keys.LOST, keys.PICKED) and source is not None:
@@ -235,6 +238,7 @@ class StoredGroup:
         yield from self._queue_notes.get(source, ())
         if source in self._skips:
             yield skip_key(source)
+        yield from self._ahead_keys.get(source, ())
         yield from (f"{keys.PENDING}{source}/{chunk}" for chunk in self._chunks.get(source, ()))
         if source in self.progress and self.progress[source].is_blocked:
             yield f"{keys.BLOCKED}{source}"

@@ -12,7 +12,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.handlers.failures import postponement, reason_of
 from quorumlog.handlers.source import Source
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES
-from quorumlog.protocol.stuck_records import MAX_STUCK, Stuck, encode_stuck, stuck_key
+from quorumlog.protocol.stuck_records import IN_A_BATCH, MAX_STUCK, Stuck, encode_stuck, stuck_key
 
 _STUCK_MS: Final = 1000
 """Most failures pass sooner, and are not worth a write."""
@@ -46,7 +46,7 @@ class StuckRecords:
         record = self._source.window.partitions[partition].unfinished[offset]
         reason = reason_of(postponement(error) or error, record.headers)
         if batch_size > 1:
-            reason = f"in a batch of {batch_size} records: {reason}"
+            reason = f"{IN_A_BATCH} {batch_size} records: {reason}"
         failures = self._failures.setdefault(partition, {})
         since_ms = failures[offset].since_ms if offset in failures else self._now_ms()
         failures[offset] = _Failure(attempts, since_ms, _shortened(reason))

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Hashable, Iterable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorumlog.client.consuming.chunks import RecordChunk
 from quorumlog.client.consuming.work import TopicSource
@@ -61,6 +61,7 @@ class GroupSource(TopicSource):
         self._stuck = StuckRecords(member, self)
         self._skips = Skips(member, self._hurry)
         self._requested = asyncio.Event()
+        self._has_repeated = asyncio.Event()
         self._counting: asyncio.Task[None] | None = None
 
     @property
@@ -88,6 +89,7 @@ class GroupSource(TopicSource):
             await self._skips.read()
         self.runner.beside_reading(self._redeliveries.run(self.runner))
         self.runner.beside_reading(self._follow_requests())
+        self.runner.beside_reading(self._commit_repetitions())
         self.runner.beside_reading(self._report_at_intervals())
 
     async def _follow_requests(self) -> None:
@@ -197,6 +199,16 @@ class GroupSource(TopicSource):
         if self._delivered.get(partition) or self._skips.has_any:
             self._note_handled(partition, offsets)
         self._finish(partition, offsets)
+        owned = self._member.owned(cast(TopicPartition, partition))
+        if owned and owned.repetition and owned.repetition.offsets[-1] in offsets:
+            self._has_repeated.set()
+
+    async def _commit_repetitions(self) -> None:
+        """After a crash, a program that stores its own offsets would not get the repeated records
+        again, and their dead letters would stay."""
+        while await self._has_repeated.wait():
+            self._has_repeated.clear()
+            await self.commit(is_last=False)
 
     def _note_handled(self, partition: Any, offsets: Sequence[int]) -> None:
         owned, window = self._member.owned(partition), self.window.partitions.get(partition)

@@ -9,6 +9,7 @@ from math import inf
 from typing import Final
 
 from quorumlog.errors import (
+    InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -104,6 +105,8 @@ class Patience:
         while (began_s := client_time_s()) < self._used_s + _UNUSED_S:
             try:
                 await probe(_LONGEST_DELAY_S)
+            except InvariantViolation:
+                raise
             except QuorumlogError as error:
                 if error._signals_overload:
                     await asyncio.sleep(_REFUSED_PAUSE_S)

@@ -7,19 +7,19 @@ the finished offsets from the key.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Final
 
 from quorumlog.client.groups.jobs import original
-from quorumlog.client.groups.joining import can_join_again, sources_of
+from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
 from quorumlog.client.groups.letters.reading import is_of_group, records_in
 from quorumlog.client.groups.member import Member, Owned
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import InvariantViolation, QuorumlogError
+from quorumlog.errors import ComparisonFailed, InvariantViolation, QuorumlogError
 from quorumlog.handlers.source import Runner
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_event
@@ -125,7 +125,26 @@ class Redeliveries:
             if origin := origin_in(after):
                 found.append(origin)
                 after = max(after, f"{keys.REDRIVEN}{origin}/~")
-        self._found = found
+        self._found = [await self._take_over(each) for each in found]
+
+    async def _take_over(self, origin: Source) -> Source:
+        """If its topic was created again, move the keys of ``origin`` to the partition that has its
+        place now, provided that this member owns that. Returns that partition."""
+        table, layout = self._member.table, self._member.layouts.get(origin.topic)
+        if layout is None or first_group_of(layout.id) <= origin.number:
+            return origin
+        heir = sources_of(origin.topic, layout)[origin.partition % layout.partitions]
+        prefix = f"{keys.REDRIVEN}{origin}/"
+        while self._owned(heir) and (page := await table.list(prefix, limit=PARTITIONS_PER_WRITE)):
+            transaction = table.transaction()
+            for entry in page:
+                # The order in a key is unique in the table.
+                key = f"{keys.REDRIVEN}{heir}/{entry.key.removeprefix(prefix)}"
+                transaction.if_revision(entry.key, entry.revision).delete(entry.key)
+                transaction.put(key, entry.value)
+            with suppress(ComparisonFailed):
+                await transaction.commit()
+        return heir
 
     async def _serve(self, owned: Owned) -> None:
         while self._running[owned] and self._owned(owned.source) is owned:

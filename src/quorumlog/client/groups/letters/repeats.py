@@ -75,7 +75,7 @@ async def find_repetitions(
     async def find_in(topic: str, ends: Mapping[Source, int]) -> None:
         with _logged(group):
             # A replay omits compacted records, of which the dead letter may be the only copy.
-            if COMPACT not in (await services.topic_config(topic)).cleanup:
+            if (await services.topic_config(topic)).cleanup != COMPACT:
                 layout = await services.layout(topic)
                 origins = [each for each in sources_of(topic, layout) if each in starts]
                 await gather(*(find(each, layout, ends) for each in origins))
