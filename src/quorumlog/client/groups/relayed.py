@@ -7,7 +7,8 @@ from zlib import crc32
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.client.groups.jobs import Delivery
-from quorumlog.client.groups.member import Member, Owned, Rebalance
+from quorumlog.client.groups.member import Member, Rebalance
+from quorumlog.client.groups.owned import Owned
 from quorumlog.client.groups.session import Outcome, Session
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import AsyncWatch

@@ -10,8 +10,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog.client.groups.joining import GroupServices, can_join_again, wake_members
-from quorumlog.client.groups.member import Member, Owned
+from quorumlog.client.groups.member import Member
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.owned import Owned
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination.table import AsyncTable

@@ -15,8 +15,9 @@ from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, can_join_again, sources_of
 from quorumlog.client.groups.letters.progress import Progress
 from quorumlog.client.groups.letters.reading import is_of_group, records_in
-from quorumlog.client.groups.member import Member, Owned
+from quorumlog.client.groups.member import Member
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.owned import Owned
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import ComparisonFailed, InvariantViolation, QuorumlogError
