@@ -88,11 +88,13 @@ def _returned_is_processed(automatic: Any) -> Any:
 
 
 def _outputs_first(try_commit: Any) -> Any:
-    async def mutant(self: Any, lease: Any, positions: Any, released: Any, outputs: Any) -> Any:
+    async def mutant(
+        self: Any, lease: Any, positions: Any, released: Any, outputs: Any, beside: Any
+    ) -> Any:
         """Outputs and positions are two transactions."""
         if outputs is not None:
-            await try_commit(self, lease, {}, (), outputs)
-        return await try_commit(self, lease, positions, released, None)
+            await try_commit(self, lease, {}, (), outputs, None)
+        return await try_commit(self, lease, positions, released, None, beside)
 
     return mutant
 
