@@ -178,6 +178,7 @@ async def test_a_busy_server_ends_the_calls_beyond_its_limit():
     def flood(address):
         """Return the statuses of the first calls that end."""
         ended = SimpleQueue()
+        # The project's channels are for asyncio, and this runs in a thread.
         with grpc.insecure_channel(address, PEER_OPTIONS) as channel:  # noqa: TID251
             method = channel.unary_unary("/t.T/Call")
             # The server may have asked gRPC for a few calls before it was blocked.

@@ -68,6 +68,7 @@ gather: Final = _never_eager(asyncio.gather)
 class TaskGroup(asyncio.TaskGroup):
     """``asyncio.TaskGroup``, but never eager."""
 
+    # It takes only the options that `start_task` passes on, and names the coroutine as that does.
     def create_task(  # type: ignore[override]
         self, work: Coroutine[Any, Any, Value], **options: Unpack[_Options]
     ) -> "asyncio.Task[Value]":

@@ -24,19 +24,27 @@ async def iterate(client, **options):
         return [each.offset async for each in consumer]
 
 
-@pytest.mark.parametrize("reads", ["work", "loop"])
-@pytest.mark.parametrize("goes_back", ["reset", "drop_topic", "delete"])
-@on_nodes(1)
-async def test_finishing_a_record_again_ends_its_dead_letter(cluster, client, goes_back, reads):
+async def give_up_and_go_back(client, goes_back):
     await fill(client, "in", 1, 5)
     await run(client, failing_at(0, 2, 4))
     arguments = {"reset": ["in", 0], "drop_topic": ["in"], "delete": []}[goes_back]
     await getattr(client.group("g"), goes_back)(*arguments)
-    if reads == "work":
-        assert offsets_of(await run(client, failing_at(2))) == [0, 1, 2, 3, 4]
-        assert await listed(client) == [2]
-    elif goes_back != "delete":  # a loop does not tell a new group its dead-letter topic
-        assert (await iterate(client), await listed(client)) == ([0, 1, 2, 3, 4], [])
+
+
+@pytest.mark.parametrize("goes_back", ["reset", "drop_topic", "delete"])
+@on_nodes(1)
+async def test_finishing_a_record_again_ends_its_dead_letter(cluster, client, goes_back):
+    await give_up_and_go_back(client, goes_back)
+    assert offsets_of(await run(client, failing_at(2))) == [0, 1, 2, 3, 4]
+    assert await listed(client) == [2]
+
+
+# After a deletion, a loop does not tell the new group its dead-letter topic.
+@pytest.mark.parametrize("goes_back", ["reset", "drop_topic"])
+@on_nodes(1)
+async def test_a_loop_that_finishes_the_record_ends_it_too(cluster, client, goes_back):
+    await give_up_and_go_back(client, goes_back)
+    assert (await iterate(client), await listed(client)) == ([0, 1, 2, 3, 4], [])
 
 
 @on_nodes(1)

@@ -152,7 +152,7 @@ def _run_clients(servers, hidden, pipe):
         def keep_visiting():
             while time.monotonic() < end_s:
                 running.make(_visit, client)
-                time.sleep(_PACE_S)
+                time.sleep(_PACE_S)  # a steady client, not a second flood
 
         threads = [
             Thread(target=keep_visiting),
@@ -161,6 +161,7 @@ def _run_clients(servers, hidden, pipe):
         for thread in threads:
             thread.start()
         for number in count():
+            # The new clients are spread over the flood, and none starts after it.
             time.sleep(min(_NEW_CLIENT_S, max(end_s - time.monotonic(), 0) / 2))
             if number > 1 and time.monotonic() + _NEW_CLIENT_S >= end_s:
                 break
@@ -183,7 +184,7 @@ def _run_clients(servers, hidden, pipe):
 
 def _hold(client, end_s):
     with client.table(TABLE).lock("held", ttl_s=_TTL_S) as held:
-        time.sleep(max(end_s - time.monotonic(), 0))
+        time.sleep(max(end_s - time.monotonic(), 0))  # the lock has to last the whole flood
         if not held.is_valid:
             raise TimeoutError("the lock was lost")
 
