@@ -23,15 +23,14 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.partition.values import (
     At,
     Earliest,
     KeyedAck,
-    KeyRead,
     Latest,
     ProduceAck,
-    RecordPage,
     Since,
     Start,
 )
@@ -189,6 +188,8 @@ def pages_response(pages: Mapping[int, RecordPage]) -> quorumlog_pb2.ReadKeyResp
     for number, page in pages.items():
         message = response.pages.add()
         message.number, message.has_more = number, page.has_more
+        if page.has_more:
+            message.end_offset = page.end_offset
         if page.records:
             records, offsets, timestamps_ms, versions = zip(*page.records, strict=True)
             message.records.extend(records)
@@ -201,7 +202,7 @@ def pages_response(pages: Mapping[int, RecordPage]) -> quorumlog_pb2.ReadKeyResp
 def read_key_response(page: RecordPage) -> quorumlog_pb2.ReadKeyResponse:
     # `has_stream` tells the client that it can make its next calls on a `ReadKeyStream`.
     response = quorumlog_pb2.ReadKeyResponse(
-        has_more=page.has_more, has_stream=True, takes_more=True
+        has_more=page.has_more, end_offset=page.end_offset, has_stream=True, takes_more=True
     )
     add = response.records.add
     for record, offset, timestamp_ms, version in page.records:

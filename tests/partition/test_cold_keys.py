@@ -15,11 +15,12 @@ from quorumlog.kafka.appending import Appender
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.log.key_index.versions import RECORD_ID, versions_of
 from quorumlog.partition import key_reads, produce_queues
 from quorumlog.partition.bucket.storage import TieringConfig
-from quorumlog.partition.values import KeyedAck, KeyRead
+from quorumlog.partition.values import KeyedAck
 from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.runtime.cached_reads import WouldBlock, may_block

@@ -46,6 +46,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.metadata.model import PartitionInfo, Topic
@@ -73,11 +74,9 @@ from quorumlog.partition.values import (
     Isolation,
     KeyedAck,
     KeyPage,
-    KeyRead,
     OffsetInfo,
     PartitionStatus,
     ProduceAck,
-    RecordPage,
     Start,
 )
 from quorumlog.ports import Membership, MemberState

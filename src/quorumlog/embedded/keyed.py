@@ -45,7 +45,14 @@ from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId, PreparedBatch
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.reading import EncodedRecord, decoded, earlier_versions, read_entries
+from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS, KeyRead, RecordPage
+from quorumlog.log.key_index.reading import (
+    EncodedRecord,
+    PageReader,
+    decoded,
+    earlier_versions,
+    read_entries,
+)
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, Found, KeyStore
 from quorumlog.log.log import Log
@@ -371,6 +378,21 @@ class KeyedLog:
         """The records of ``key`` from ``version`` on, or back from it."""
         for records in self._pages(key, version, reverse, page):
             yield from starmap(decoded, records)
+
+    def read_page(self, read: KeyRead) -> RecordPage:
+        """One page of the records of a key."""
+        limit = read.max_records or MAX_PAGE_RECORDS
+        find = partial(self._index.entries, read.key, min_offset=read.min_offset)
+        while True:
+            entries = self._query(partial(find, read.version, limit, reverse=read.reverse))
+            stamp, page = self._index.removal_stamp, PageReader(entries)
+            with suppress(OffsetOutOfRange):
+                while not page.read_some(self._log.records_at):
+                    pass
+                has_more = page.count < len(entries) or page.count == limit
+                newest = self._index.newest(read.key) if has_more and not read.reverse else None
+                if stamp == self._index.removal_stamp:
+                    return RecordPage(page.records, has_more, newest.offset + 1 if newest else 0)
 
     def all_records(self, key: bytes) -> list[EncodedRecord]:
         """The records of ``key``, oldest first."""

@@ -37,6 +37,7 @@ from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, Entry, Found, KeyStore
@@ -47,7 +48,6 @@ from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.partition.key_pages import IndexPages, KeyPages
 from quorumlog.partition.key_reads import Queried, read_from_log, run_query
 from quorumlog.partition.uploaded import UploadedRecords, count_offsets
-from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.readiness import KEY_INDEX, Backlog

@@ -30,7 +30,7 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId, PreparedBatch
 from quorumlog.log.key_index.conditions import prepare_if_met
-from quorumlog.log.key_index.joining import Append, NotIndependent, joined, shares_of
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.partition.key_index import PartitionKeyIndex
@@ -41,9 +41,7 @@ from quorumlog.partition.values import (
     GroupedOutcome,
     KeyedAck,
     KeyPage,
-    KeyRead,
     ProduceAck,
-    RecordPage,
 )
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
@@ -143,12 +141,14 @@ class KeyedRecordHandler:
         self,
         topic: str,
         partition: int,
-        appends: Sequence[Append],
+        appends: Sequence[tuple[Draft, ExpectedVersions]],
         fencing_token: int,
         topic_id: TopicId,
         admission: Admission | None,
     ) -> Sequence[GroupedOutcome]:
         """Append several requests with few batches, for :meth:`Broker.append_together`."""
+        from quorumlog.log.key_index.joining import Append, NotIndependent, joined, shares_of
+
         lead = partial(self._admitted, topic, partition, topic_id, admission)
         order = asyncio.Lock()
 

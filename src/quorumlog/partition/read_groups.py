@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.store import DamagedIndex, Entry
-from quorumlog.partition.values import KeyRead, RecordPage
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer_if_long

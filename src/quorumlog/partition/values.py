@@ -6,7 +6,6 @@ from enum import Enum
 from typing import NamedTuple
 
 from quorumlog.log.format.batch import without_holes
-from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.net.peer_calls import Unreachable
 from quorumlog.ports import Member
 from quorumlog.types import (
@@ -81,24 +80,6 @@ class KeyedAck:
 
 GroupedOutcome = KeyedAck | BaseException
 """The result or error of one append among several."""
-
-
-class KeyRead(NamedTuple):
-    """The arguments of :meth:`Broker.read_key` that say which records to read."""
-
-    key: bytes
-    version: int
-    reverse: bool
-    max_records: int
-    min_offset: int
-
-
-@dataclass(slots=True)
-class RecordPage:
-    """Some records of a key. ``has_more``: there may be more after them."""
-
-    records: Sequence[EncodedRecord]
-    has_more: bool
 
 
 class KeyPage(NamedTuple):

@@ -280,34 +280,38 @@ class KeyedRecord(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., version: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., record: _Optional[bytes] = ...) -> None: ...
 
 class ReadKeyResponse(_message.Message):
-    __slots__ = ("records", "has_more", "has_stream", "takes_more", "pages")
+    __slots__ = ("records", "has_more", "has_stream", "takes_more", "pages", "end_offset")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
     TAKES_MORE_FIELD_NUMBER: _ClassVar[int]
     PAGES_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[KeyedRecord]
     has_more: bool
     has_stream: bool
     takes_more: bool
     pages: _containers.RepeatedCompositeFieldContainer[KeyedPage]
-    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ..., takes_more: bool = ..., pages: _Optional[_Iterable[_Union[KeyedPage, _Mapping]]] = ...) -> None: ...
+    end_offset: int
+    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ..., takes_more: bool = ..., pages: _Optional[_Iterable[_Union[KeyedPage, _Mapping]]] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class KeyedPage(_message.Message):
-    __slots__ = ("number", "records", "offsets", "timestamps_ms", "versions", "has_more")
+    __slots__ = ("number", "records", "offsets", "timestamps_ms", "versions", "has_more", "end_offset")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMPS_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
     number: int
     records: _containers.RepeatedScalarFieldContainer[bytes]
     offsets: _containers.RepeatedScalarFieldContainer[int]
     timestamps_ms: _containers.RepeatedScalarFieldContainer[int]
     versions: _containers.RepeatedScalarFieldContainer[int]
     has_more: bool
-    def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ...) -> None: ...
+    end_offset: int
+    def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class ListKeysRequest(_message.Message):
     __slots__ = ("topic", "partition", "prefix", "after", "max_keys", "topic_id")
