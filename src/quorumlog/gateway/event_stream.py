@@ -17,7 +17,7 @@ from quorumlog.broker.response_memory import (
     ResponseMemory,
 )
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
-from quorumlog.client.events.topic_log import TopicReader
+from quorumlog.client.events.topic_reader import TopicReader
 from quorumlog.errors import TimedOut
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.gateway.event_messages import message_of

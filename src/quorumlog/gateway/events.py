@@ -9,7 +9,8 @@ from quorumlog.api.reading.topic_reader import ReadServices
 from quorumlog.api.serving import holds
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
-from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
+from quorumlog.client.events.topic_log import AsyncTopicLog
+from quorumlog.client.events.topic_reader import TopicReader
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.events import topic_log
+from quorumlog.client.events import topic_reader
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from quorumlog.runtime import pacer
@@ -81,8 +81,8 @@ async def test_a_topic_that_would_lose_the_history_of_streams_is_refused() -> No
 
 async def store_with_history(client: AsyncClient, monkeypatch) -> AsyncEventStore:
     """40 events, of which the first fetch returns one, and the largest a few."""
-    monkeypatch.setattr(topic_log, "_FIRST_FETCH_BYTES", 200)
-    monkeypatch.setattr(topic_log, "DEFAULT_FETCH_BYTES", 1000)
+    monkeypatch.setattr(topic_reader, "_FIRST_FETCH_BYTES", 200)
+    monkeypatch.setattr(topic_reader, "DEFAULT_FETCH_BYTES", 1000)
     store = client.event_store("t")
     for number in range(40):
         await store.append("a", NewEvent(number, "noted"))

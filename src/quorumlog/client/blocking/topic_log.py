@@ -5,19 +5,13 @@ An ``EventStore`` needs a log, readers and a store for snapshots whose calls blo
 (``client/events/``) in the client's background event loop.
 """
 
-import asyncio
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Self
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
+from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
-from quorumlog.errors import Closed
-from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecord
-from quorumlog.log.key_index.selectors import Selector
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     Appended,
@@ -33,7 +27,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.handlers.source import ClientState
+    from quorumlog.client.blocking.topic_reader import SyncTopicReader
 
 
 class TopicLog(Handle):
@@ -56,6 +50,8 @@ class TopicLog(Handle):
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed.
         """
+        from quorumlog.client.blocking.topic_reader import SyncTopicReader
+
         opening = self._log._open_reader(start, key, allow_follower=allow_follower)
         reader = self._background.run(opening)
         return SyncTopicReader(reader, self._background)
@@ -144,75 +140,3 @@ class TopicSnapshots(Handle):
 
     def drop(self, stream: bytes) -> None:
         self._background.run(self._snapshots.drop(stream))
-
-
-class SyncTopicReader:
-    """Implements ``RecordReader`` (:mod:`quorumlog.eventstore.ports`)."""
-
-    def __init__(self, reader: TopicReader, background: BackgroundLoop) -> None:
-        # Not at the top: a script that only appends or loads events opens no reader.
-        from quorumlog.runtime.cursor import Stoppable
-
-        self._reader = reader
-        self._background = background
-        self._stop = Stoppable()
-        self._start: int | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._reading = asyncio.Lock()
-        """A read that was interrupted has to end before the next one begins."""
-
-    @property
-    def _for_handlers(self) -> "tuple[str, ClientState]":
-        return self._background.call(lambda: self._reader._for_handlers)
-
-    @property
-    def offset(self) -> int:
-        return self._reader.offset
-
-    @property
-    def end_offset(self) -> int:
-        return self._reader.end_offset
-
-    @property
-    def losses(self) -> Sequence[range]:
-        return self._reader.losses
-
-    def filter_by(self, wanted: ReadFilter) -> None:
-        self._reader.filter_by(wanted)
-
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
-        self._reader._search_for(conditions, end)
-
-    def _end_at(self, offset: int) -> None:
-        self._reader._end_at(offset)
-
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
-        self._reader.wait_only_for(selectors)
-
-    def _rewind(self, offset: int) -> None:
-        self._start = offset
-
-    def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
-        start, self._start = self._start, None
-        read = partial(self._read, start, wait, timeout_s)
-        try:
-            return self._background.run(self._stop.wait(read)) or ()
-        except Closed:
-            if wait or self._stop.is_stopped:
-                return ()
-            raise  # an empty result would mean the end of the log
-
-    async def _read(
-        self, start: int | None, wait: bool, timeout_s: float | None
-    ) -> Sequence[VersionedRecord]:
-        self._loop = asyncio.get_running_loop()
-        async with self._reading:
-            if start is not None:
-                self._reader.rewind(start)
-            return await self._reader.read(wait=wait, timeout_s=timeout_s)
-
-    def stop(self) -> None:
-        self._stop.stop()
-        if self._loop is not None:
-            with suppress(RuntimeError):  # the client is closed
-                self._loop.call_soon_threadsafe(self._reader.release)
