@@ -532,7 +532,8 @@ class KeyIndex:
 
     def _find(self, selector: Selector, offsets: range, limit: int, reverse: bool) -> Found:
         if not selector.header:
-            return self._store.with_prefix(selector.value, offsets, limit, reverse=reverse)
+            search = self._store.with_prefix if selector.is_prefix else self._store.with_key
+            return search(selector.value, offsets, limit, reverse=reverse)
         label = label_of(selector.header, None if selector.is_prefix else selector.value)
         if label is None:
             return Found(offsets, None)

@@ -294,6 +294,9 @@ class SqliteKeyStore:
     def with_prefix(self, prefix: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         return Found(offsets, None)
 
+    def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        return Found(offsets, None)
+
     def write(self, changes: Changes, covered: Covered) -> None:
         rows = [
             (key, entry.version, _place_of(key, entry.version, entry.offset, entry.is_tombstone))

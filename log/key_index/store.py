@@ -166,6 +166,10 @@ class KeyStore(Protocol):
         """As :meth:`with_label`, for the records whose keys begin with ``prefix``."""
         ...
 
+    def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        """As :meth:`with_label`, for the records of ``key``."""
+        ...
+
     def write(self, changes: Changes, covered: Covered) -> None:
         """An entry replaces those of its key with the same or a higher version. The versions of a
         key begin again when all its records were deleted."""
@@ -262,8 +266,10 @@ class MemoryKeyStore:
         """The keys of ``_entries``, sorted."""
         self._record_ids: dict[bytes, Offset] = {}
         self._labels: dict[bytes, list[Offset]] = {}
+        self._key_offsets: dict[bytes, list[Offset]] = {}
+        """Also of the deleted records, which ``_entries`` lacks."""
         self._stale_records = 0
-        """The number of removed records that ``_labels`` may still have."""
+        """The number of removed records that ``_labels`` and ``_key_offsets`` may still have."""
         self._keys_at: dict[int, bytes] = {}
         """The key of each record by its offset, until the log loses the record."""
         self._tracks_deleted = False
@@ -325,6 +331,9 @@ class MemoryKeyStore:
         found = [offset for offset in offsets if self._keys_at.get(offset, b"").startswith(prefix)]
         return Found.among(found, offsets, limit, reverse=reverse)
 
+    def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        return Found.among(self._key_offsets.get(key, ()), offsets, limit, reverse=reverse)
+
     def write(self, changes: Changes, covered: Covered) -> None:
         if changes.tracks_deleted and not self._tracks_deleted:
             self._tracks_deleted = True
@@ -341,10 +350,9 @@ class MemoryKeyStore:
                 entries.pop()
             entries.append(entry)
             self._keys_at[entry.offset] = key
+            _extend(self._key_offsets.setdefault(key, []), [entry.offset])
         for label, offsets in changes.labels.items():
-            known = self._labels.setdefault(label, [])
-            # A write that a signal handler has interrupted is repeated.
-            known[bisect_left(known, offsets[0]) :] = offsets
+            _extend(self._labels.setdefault(label, []), offsets)
         for key, first_version in changes.first_versions.items():
             entries = self._entries.get(key, [])
             count = bisect_left(entries, first_version, key=_version_of)
@@ -371,15 +379,19 @@ class MemoryKeyStore:
             self._keys_at.pop(offset, None)
         self._stale_records += len(removals.offsets)
         if self._stale_records > len(self._keys_at):
-            self._drop_stale_labels()
+            self._drop_stale_offsets()
 
-    def _drop_stale_labels(self) -> None:
-        self._labels = {
-            label: kept
-            for label, offsets in self._labels.items()
+    def _drop_stale_offsets(self) -> None:
+        self._labels = self._without_stale(self._labels)
+        self._key_offsets = self._without_stale(self._key_offsets)
+        self._stale_records = 0
+
+    def _without_stale(self, lists: dict[bytes, list[Offset]]) -> dict[bytes, list[Offset]]:
+        return {
+            name: kept
+            for name, offsets in lists.items()
             if (kept := [offset for offset in offsets if offset in self._keys_at])
         }
-        self._stale_records = 0
 
     def forget_before(self, start_offset: int) -> None:
         for key, entries in list(self._entries.items()):
@@ -393,7 +405,7 @@ class MemoryKeyStore:
             if offset >= start_offset
         }
         self._keys_at = {at: key for at, key in self._keys_at.items() if at >= start_offset}
-        self._drop_stale_labels()
+        self._drop_stale_offsets()
 
     def may_have_deleted(self, offsets: range) -> bool:
         return (
@@ -413,6 +425,11 @@ class MemoryKeyStore:
 
     def close(self) -> None:
         """There is nothing to release."""
+
+
+def _extend(known: list[Offset], offsets: Sequence[Offset]) -> None:
+    # A write that a signal handler has interrupted is repeated.
+    known[bisect_left(known, offsets[0]) :] = offsets
 
 
 def _version_of(entry: Entry) -> int:

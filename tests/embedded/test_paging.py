@@ -41,7 +41,7 @@ def follower_of(disk, keys=None):
 
 def versioned(log, start, end):
     """The records as an event store reads them. It needs no key index for that."""
-    chunks, place = Chunks(log._log, None, None, log.end_offset), Place(start)
+    chunks, place = Chunks(log._log, None, log.end_offset), Place(start)
     while place.offset < end:
         records, place = chunks.read(place, end)
         yield from records

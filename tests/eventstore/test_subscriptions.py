@@ -290,7 +290,12 @@ def test_the_history_of_a_stream_with_large_events_comes_in_parts(store: Any) ->
     for _ in range(6):
         store.append("a", noted("x" * 1_000_000))
     subscription = store.subscribe(stream="a")
-    assert [len(subscription.next_batch()) for _ in range(2)] == [5, 1]
+    versions: list[int] = []
+    while len(versions) < 6:
+        batch = subscription.next_batch()
+        assert len(batch) <= 2
+        versions += [event.version for event in batch]
+    assert versions == [*range(6)]
     assert len(store.load("a")) == 6
 
 

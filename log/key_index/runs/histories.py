@@ -5,7 +5,7 @@
 
 Both offsets of pair 0 also apply to the older layers, which is how those lose entries without being
 written. Compaction has removed the records before the first. Those before the second are deleted,
-but a read by prefix still finds them, as a scan of the log does.
+but a search still finds them, as a scan of the log does.
 
 The versions of visible entries increase. Version 0 hides all earlier entries: the key has begun
 again. Another version replaces those that are not lower, which this replica has counted in another

@@ -122,6 +122,10 @@ class RunKeyStore:
         _leave_event_loop()
         return self._read(lambda view: _with_prefix(view, prefix, offsets, limit, reverse))
 
+    def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
+        name = name_of(KEY, key)
+        return self._read(lambda view: _with_key(view, name, offsets, limit, reverse))
+
     def may_have_deleted(self, offsets: range) -> bool:
         names = rows.numbered(DELETED, offsets.start), rows.numbered(DELETED, offsets.stop)
 
@@ -234,6 +238,18 @@ def _offset_of(view: View, record_id: bytes) -> Offset | None:
         removed = RemovedOffsets((name, each) for each in view.values(name))
         return None if offset in removed else offset
     return None
+
+
+def _with_key(view: View, name: bytes, offsets: range, limit: int, reverse: bool) -> Found:
+    """A history may lack records before ``counted_end``, so those are scanned."""
+    border = min(max(view.state.counted_end, offsets.start), offsets.stop)
+    counted, rest = range(offsets.start, border), range(border, offsets.stop)
+    if counted and not (reverse and rest):
+        return Found(counted, None)
+    found: list[int] = []
+    for value in view.values(name):
+        found += histories.offsets_in(value, rest, limit, reverse)
+    return Found.among(sorted(found), rest, limit, reverse=reverse)
 
 
 def _with_prefix(view: View, prefix: bytes, offsets: range, limit: int, reverse: bool) -> Found:

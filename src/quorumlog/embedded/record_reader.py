@@ -1,4 +1,4 @@
-"""Reads the records of an embedded log with their versions: all of them, or those of one key.
+"""Reads the records of an embedded log with their versions.
 
 Event stores and their subscriptions read through this module, and so does ``read_versioned``. A
 *version* numbers the records of one key. The work is divided so that threads and asyncio can share
@@ -24,7 +24,6 @@ from typing import Final, NamedTuple
 from quorumlog.embedded.background import Stop
 from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.paging import MIN_PAGED_RECORDS, paged
-from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import (
     Closed,
@@ -48,8 +47,6 @@ from quorumlog.types import Index, Offset, VersionedRecord
 
 _FIRST_BYTES: Final = 4096
 _MAX_BYTES: Final = 1024 * 1024
-_PAGE: Final = 256
-"""Records of one key that are read at a time."""
 _LEFT_TO_SCAN: Final = (CodecUnavailable, Corrupt, InvalidBatch, OffsetOutOfRange, StorageError)
 """After these errors of a search, a scan returns the records before the cause, and then raises."""
 
@@ -60,19 +57,17 @@ class Place(NamedTuple):
     Attributes:
         offset: of the next record.
         batch_index: the index of its batch. None: it is not known yet.
-        version: the version of the next record of the key. None: it is not known yet.
         size_bytes: how much to read next. It doubles with each read, so the first record comes
             soon, and a long read still gets large chunks.
     """
 
     offset: int
     batch_index: Index | None = None
-    version: int | None = None
     size_bytes: int = _FIRST_BYTES
 
     def moved(self, offset: int, batch_index: Index | None) -> "Place":
         """The place after a read."""
-        return Place(offset, batch_index, None, min(2 * self.size_bytes, _MAX_BYTES))
+        return Place(offset, batch_index, min(2 * self.size_bytes, _MAX_BYTES))
 
     def skipped(self, watch: Watch, limit: int) -> "Place":
         """The place after the records before ``limit`` of which ``watch`` knows that none is
@@ -86,21 +81,16 @@ class Chunks:
     waits for new records.
 
     It does not know where the reader is. So a read that is cancelled can be repeated.
-
-    The older records of one key are found through the index. From ``end_offset`` on, all records
-    are read, because new ones would have to be written to the index first.
     """
 
-    def __init__(self, log: Log, keyed: KeyedLog, key: bytes | None, end_offset: Offset) -> None:
+    def __init__(self, log: Log, keyed: KeyedLog, end_offset: Offset) -> None:
         """``end_offset`` is the end of the log when the reader is opened."""
         self._log = log
         self._keyed = keyed
-        self._key = key
         self.end_offset = end_offset
         self.wanted: ReadFilter | None = None
         """Set by ``filter_by`` of the reader."""
         self.searcher: Searcher | None = None
-        self.selectors: Collection[Selector] = () if key is None else (Selector(key),)
 
     def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
         """Records from ``place`` on, and the place after them. ``limit`` is the end of the log.
@@ -111,9 +101,7 @@ class Chunks:
             OffsetOutOfRange: the records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
-        if self._key is not None and place.offset < self.end_offset:
-            return self._read_key(self._key, place)
-        if self.searcher is not None and self._key is None:
+        if self.searcher is not None:
             return self._search(self.searcher, place, limit)
         return self._scan(place, limit)
 
@@ -153,12 +141,9 @@ class Chunks:
             if index is None:
                 index = self._log.index_of_offset(place.offset)
             found = self._read_pages(place, index, limit)
-            records, place = found or self._read_batches(place, index, limit)
+            return found or self._read_batches(place, index, limit)
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(place.offset, self._log.start_offset, limit) from error
-        if self._key is not None:
-            return [record for record in records if record.key == self._key], place
-        return records, place
 
     def _read_pages(
         self, place: Place, index: Index, limit: int
@@ -197,17 +182,6 @@ class Chunks:
                 records.add(batch.header, batch.body, place.offset)
         return records, place.moved(next_offset, None)
 
-    def _read_key(self, key: bytes, place: Place) -> tuple[list[VersionedRecord], Place]:
-        """The next records of ``key`` before ``end_offset``, found through the index."""
-        version = place.version
-        if version is None:
-            version = self._keyed.version_at(key, place.offset)
-        page, has_more = take_page(self._keyed.read(key, version, reverse=False), _PAGE)
-        records = [record for record in page if record.offset < self.end_offset]
-        if not has_more or len(records) < len(page):
-            return records, Place(self.end_offset)
-        return records, Place(records[-1].offset + 1, version=records[-1].version + 1)
-
 
 class BaseReader:
     """A reader's place in the log and its choice of records. Subclasses read and wait."""
@@ -219,10 +193,10 @@ class BaseReader:
         self._place = Place(start)
         self._limit = limit
         self._watches = watches
-        self._selectors = chunks.selectors
+        self._selectors: Collection[Selector] = ()
 
     def filter_by(self, wanted: ReadFilter) -> None:
-        """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
+        """Read only the matching records, and end at ``end_offset``."""
         self._chunks.wanted = wanted
         self._limit = partial(Offset, self.end_offset)
 
@@ -239,9 +213,8 @@ class BaseReader:
         self._limit = partial(Offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
-        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects. A reader
-        of one key keeps that key as its selector, and ignores this call."""
-        self._selectors = self._selectors or selectors
+        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects."""
+        self._selectors = selectors
 
     @property
     def offset(self) -> int:

@@ -324,10 +324,9 @@ class AsyncEventStore:
         """
         from quorumlog.eventstore.subscription import AsyncSubscription
 
-        chosen = EventFilter(self._types, types, prefix, correlation_id)
-        key = None if stream is None else stream_key(stream)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, stream)
         return AsyncSubscription(
-            partial(self._opener(allow_follower), start, key), chosen, self._events_of
+            partial(self._opener(allow_follower), start), chosen, self._events_of
         )
 
     async def wait_for(
@@ -490,7 +489,7 @@ class AsyncEventStore:
         allow_follower: bool,
         wanted: ReadFilter | None,
     ) -> AsyncIterator[Sequence[Event]]:
-        reader = await self._opener(allow_follower)("earliest" if start is None else start, None)
+        reader = await self._opener(allow_follower)("earliest" if start is None else start)
         chosen.prepare_read(reader, wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
             events: Sequence[Event] | None = chosen.plain_events(records)
@@ -538,7 +537,7 @@ class AsyncEventStore:
     ) -> list[Sequence[VersionedRecord]]:
         """Return the result of ``window.advance``, or no pages if the window has changed."""
         try:
-            reader = await self._opener(allow_follower)(window.start, None)
+            reader = await self._opener(allow_follower)(window.start)
             reader._end_at(window.end)
             chosen.prepare_read(reader, wanted)
             while reader.offset < window.end and not window.is_full:

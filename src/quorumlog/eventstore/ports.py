@@ -47,11 +47,11 @@ class RecordReader(Protocol):
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects, without
-        being woken for them. Empty: skip none. A reader of one key does this already."""
+        being woken for them. Empty: skip none."""
         ...
 
     def filter_by(self, wanted: ReadFilter) -> None:
-        """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
+        """Read only the matching records, and end at ``end_offset``."""
         ...
 
     def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
@@ -87,7 +87,7 @@ class RecordReader(Protocol):
         ...
 
 
-OpenReader = Callable[[Start, bytes | None], RecordReader]
+OpenReader = Callable[[Start], RecordReader]
 """As :meth:`EventLog._open_reader`."""
 PermissionCheck = Callable[[], None]
 """Raises PermissionDenied. Only a log in a cluster has permissions."""
@@ -134,8 +134,8 @@ class EventLog(Protocol):
 
     def offset_for_time(self, timestamp_ms: int) -> Offset: ...
 
-    def _open_reader(self, start: Start, key: bytes | None = None) -> RecordReader:
-        """With ``key``, the reader reads only its records. Raises HistoryLost."""
+    def _open_reader(self, start: Start) -> RecordReader:
+        """Raises HistoryLost."""
         ...
 
     def close(self) -> None: ...
@@ -168,7 +168,7 @@ class AsyncRecordReader(Protocol):
     ) -> Sequence[VersionedRecord]: ...
 
 
-AsyncOpenReader = Callable[[Start, bytes | None], Awaitable[AsyncRecordReader]]
+AsyncOpenReader = Callable[[Start], Awaitable[AsyncRecordReader]]
 """As :meth:`AsyncEventLog._open_reader`."""
 AsyncCopyFinder = Callable[[bytes], Awaitable[list[str]]]
 AsyncPermissionCheck = Callable[[], Awaitable[None]]
@@ -205,7 +205,7 @@ class AsyncEventLog(Protocol):
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset: ...
 
-    async def _open_reader(self, start: Start, key: bytes | None = None) -> AsyncRecordReader: ...
+    async def _open_reader(self, start: Start) -> AsyncRecordReader: ...
 
     async def close(self) -> None: ...
 

@@ -12,7 +12,13 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import MAX_ID_BYTES, MAX_STREAM_BYTES, encoded_name
 from quorumlog.eventstore.models import CORRELATION_ID, SUBJECT, TYPE, Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
-from quorumlog.eventstore.translation import events_of, is_event, is_untyped_event, stream_prefix
+from quorumlog.eventstore.translation import (
+    events_of,
+    is_event,
+    is_untyped_event,
+    stream_key,
+    stream_prefix,
+)
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
@@ -23,7 +29,7 @@ _NO_END: Final = (1 << 63) - 1
 
 
 class EventFilter:
-    """A filter that chooses events by type, correlation id and the beginning of their stream."""
+    """A filter that chooses events by their type, correlation id, stream, or its beginning."""
 
     def __init__(
         self,
@@ -31,11 +37,13 @@ class EventFilter:
         wanted: Iterable[str | type] | None,
         prefix: str,
         correlation_id: str | None = None,
+        stream: str | None = None,
     ) -> None:
         """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
         self._types = types
         self._names = None if wanted is None else types._names_of(wanted)
         self._prefix = stream_prefix(prefix)
+        self._key = None if stream is None else stream_key(stream)
         self._correlation_id = None
         if correlation_id is not None:
             self._correlation_id = encoded_name("correlation_id", correlation_id, MAX_ID_BYTES)
@@ -59,6 +67,8 @@ class EventFilter:
     def _conditions(self) -> list[list[Selector]]:
         """What the key index can search for, with the cheapest search first."""
         conditions = []
+        if self._key is not None:
+            conditions.append([Selector(self._key)])
         if self._correlation_id is not None:
             conditions.append([Selector(self._correlation_id, header=CORRELATION_ID)])
         if self._names is not None:
@@ -72,6 +82,8 @@ class EventFilter:
         """What a reader may wait for. They select at least the matching records. Empty: any record
         may match.
         """
+        if self._key is not None:
+            return [Selector(self._key)]
         if self._correlation_id is not None:
             return [Selector(self._correlation_id, header=CORRELATION_ID)]
         if self._prefix:
@@ -86,6 +98,7 @@ class EventFilter:
             for record in records
             if record.key is not None
             and record.key.startswith(prefix)
+            and self._key in (None, record.key)
             and RECORD_ID in record.headers
             and (TYPE in record.headers or is_untyped_event(record, self._types))
             and (names is None or record.headers.get(TYPE) in names)
@@ -107,8 +120,12 @@ class EventFilter:
         kinds = Kinds(self._types)
         names, prefix = self._names, self._prefix
         candidates = records.encoded
+        if self._key is not None:
+            candidates = _selected(candidates, Selector(self._key))
         if self._correlation_id is not None:
-            candidates = _correlated(candidates, self._correlation_id)
+            candidates = _selected(
+                candidates, Selector(self._correlation_id, header=CORRELATION_ID)
+            )
         for stored in candidates:
             event = lazy_event(stored, kinds)
             if event is None:
@@ -145,11 +162,8 @@ def type_selectors(names: Iterable[bytes]) -> list[Selector]:
     return [Selector(name, header=TYPE) for name in sorted(names)]
 
 
-def _correlated(records: Iterable[EncodedRecord], correlation_id: bytes) -> Iterator[EncodedRecord]:
+def _selected(records: Iterable[EncodedRecord], selector: Selector) -> Iterator[EncodedRecord]:
     # Searching the bytes spares most records their decoding.
     for stored in records:
-        if (
-            correlation_id in stored[0]
-            and decoded(*stored).headers.get(CORRELATION_ID) == correlation_id
-        ):
+        if selector.value in stored[0] and selector.selects(decoded(*stored)):
             yield stored

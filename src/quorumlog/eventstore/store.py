@@ -167,7 +167,7 @@ class EventStore:
         chosen = EventFilter(self._types, types, prefix, correlation_id)
         if reverse:
             return self._read_backward(self._last_window(start), chosen, allow_follower, wanted)
-        reader = self._opener(allow_follower)("earliest" if start is None else start, None)
+        reader = self._opener(allow_follower)("earliest" if start is None else start)
         chosen.prepare_read(reader, wanted)
         return self._read_to_end(reader, chosen)
 
@@ -215,9 +215,8 @@ class EventStore:
         """
         from quorumlog.eventstore.subscription import Subscription
 
-        chosen = EventFilter(self._types, types, prefix, correlation_id)
-        key = None if stream is None else stream_key(stream)
-        return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, stream)
+        return Subscription(self._opener(allow_follower)(start), chosen, self._events_of)
 
     def wait_for(
         self,
@@ -538,7 +537,7 @@ class EventStore:
     ) -> list[Sequence[VersionedRecord]]:
         """Return the result of ``window.advance``, or no pages if the window has changed."""
         try:
-            reader = self._opener(allow_follower)(window.start, None)
+            reader = self._opener(allow_follower)(window.start)
             reader._end_at(window.end)
             chosen.prepare_read(reader, wanted)
             while reader.offset < window.end and not window.is_full:

@@ -120,6 +120,7 @@ class EventCalls:
             request.types[:] or None,
             request.prefix,
             request.correlation_id or None,
+            request.stream or None,
         )
         reader, topic_id = await self._open_reader(request)
         chosen.prepare_subscription(reader)
@@ -140,7 +141,6 @@ class EventCalls:
         return log
 
     async def _open_reader(self, request: pb.ReadEventsRequest) -> tuple[TopicReader, TopicId]:
-        key = stream_key(request.stream) if request.stream else None
         start: Start = "latest" if request.latest else "earliest"
         if request.HasField("position"):
             start = request.position
@@ -150,4 +150,4 @@ class EventCalls:
             raise TopicRecreated(
                 request.topic, text_of(TopicId(request.topic_id)), text_of(topic_id)
             )
-        return await log._open_reader(start, key), topic_id
+        return await log._open_reader(start), topic_id

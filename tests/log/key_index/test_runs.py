@@ -151,6 +151,9 @@ class Writer:
         assert found == {at for at, (_, each) in records.items() if each == label}
         found = set(searched(store.with_prefix, prefix, offsets, 5 * limit, reverse))
         assert found >= {at for at, (each, _) in records.items() if each.startswith(prefix)}
+        for each_store in (store, model):
+            found = records.keys() & searched(each_store.with_key, key, offsets, limit, reverse)
+            assert found >= {at for at, (each, _) in records.items() if each == key}
 
 
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 100))]

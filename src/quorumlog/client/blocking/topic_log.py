@@ -44,15 +44,13 @@ class TopicLog(Handle):
                 fresh._log._seen.add(offset)
             super()._reopen(fresh)
 
-    def _open_reader(
-        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
-    ) -> "SyncTopicReader":
+    def _open_reader(self, start: Start, *, allow_follower: bool = False) -> "SyncTopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed.
         """
         from quorumlog.client.blocking.topic_reader import SyncTopicReader
 
-        opening = self._log._open_reader(start, key, allow_follower=allow_follower)
+        opening = self._log._open_reader(start, allow_follower=allow_follower)
         reader = self._background.run(opening)
         return SyncTopicReader(reader, self._background)
 

@@ -170,9 +170,7 @@ class AsyncTopicLog:
             )
         )
 
-    async def _open_reader(
-        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
-    ) -> "TopicReader":
+    async def _open_reader(self, start: Start, *, allow_follower: bool = False) -> "TopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed."""
         from quorumlog.client.events.topic_reader import open_reader
@@ -182,7 +180,6 @@ class AsyncTopicLog:
             self._topic,
             await self._open(),
             start,
-            key,
             allow_follower=allow_follower,
             seen=self._seen,
             closed=self._closed,

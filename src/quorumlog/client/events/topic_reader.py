@@ -53,7 +53,6 @@ async def open_reader(
     topic: str,
     topic_id: str,
     start: Start,
-    key: bytes | None,
     *,
     allow_follower: bool,
     seen: SeenOffsets,
@@ -76,7 +75,6 @@ async def open_reader(
         client,
         topic,
         topic_id,
-        key,
         offset,
         end_offset,
         losses,
@@ -88,12 +86,9 @@ async def open_reader(
 
 
 class _Place(NamedTuple):
-    """Where a reader continues: at an offset, or while it reads one key, at a version.
-    ``max_records`` is then the size of the next page, as the last page has suggested it."""
+    """Where a reader continues."""
 
     offset: int
-    version: int = 0
-    max_records: int = 0
 
 
 class _ReadAhead(NamedTuple):
@@ -106,9 +101,8 @@ class _ReadAhead(NamedTuple):
 class TopicReader:
     """The ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`) of a topic.
 
-    It gets records in three ways:
+    It gets records in two ways:
 
-    - The records of one key before ``end_offset`` are found through the key index.
     - A reader that waits for certain records gets them from a *slot* in the feed that all such
       readers of the client share (``consuming/selection_feed.py``). Without the feed, each append
       would be sent and decoded once for each of possibly thousands of subscriptions.
@@ -130,7 +124,6 @@ class TopicReader:
         client: ClientParts,
         topic: str,
         topic_id: str,
-        key: bytes | None,
         start: int,
         end_offset: int,
         losses: Sequence[range],
@@ -146,12 +139,11 @@ class TopicReader:
         self._client = client
         self._topic = topic
         self._topic_id = topic_id
-        self._key = key
         self._fetch_pages = fetch_pages
         self._join = join
         self._turns = client._feeds.turns(parse_topic_id(topic_id))
         self._closed = closed
-        self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
+        self._selectors: Collection[Selector] = ()
         self._wanted: ReadFilter | None = None
         self._searcher: Searcher | None = None
         self._has_end = False
@@ -179,7 +171,7 @@ class TopicReader:
         self.end_offset = min(offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
-        self._selectors = self._selectors or selectors
+        self._selectors = selectors
 
     def rewind(self, offset: int) -> None:
         if self._place.offset > offset:
@@ -341,10 +333,7 @@ class TopicReader:
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         """Read one page at ``place``. A call that the node answers at once waits for its *turn*:
         ``_turns`` limits the number of such calls that the topic's readers make at one time."""
-        if self._key is not None and place.offset < self.end_offset:
-            records, reached = await self._turns.run(partial(self._read_key, self._key, place))
-        else:
-            records, reached = await self._fetch(place.offset, max_wait_s)
+        records, reached = await self._fetch(place.offset, max_wait_s)
         return await self._surviving(records, reached, place)
 
     async def _surviving(
@@ -370,17 +359,6 @@ class TopicReader:
                 records = [record for record in records if record.offset not in loss]
         return records, reached._replace(offset=past_loss(reached.offset, self.losses))
 
-    async def _read_key(
-        self, key: bytes, place: _Place
-    ) -> tuple[Sequence[VersionedRecord], _Place]:
-        page = await self._client._keyed_calls.in_partition(EVENT_PARTITION).read(
-            self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
-        )
-        records = [record for record in page.records if record.offset < self.end_offset]
-        if page.next_version is None or len(records) < len(page.encoded):
-            return records, _Place(self.end_offset)
-        return records, _Place(records[-1].offset + 1, page.next_version, page.next_count)
-
     async def _fetch(
         self, offset: int, max_wait_s: float
     ) -> tuple[Sequence[VersionedRecord], _Place]:
@@ -396,8 +374,6 @@ class TopicReader:
         elif self.reads_ahead and offset < next_offset < self.end_offset:
             task = self._client._tasks.start(self._read_ahead(next_offset), "read-ahead")
             self._ahead = _ReadAhead(next_offset, task)
-        if self._key is not None:
-            return [each for each in records if each.key == self._key], _Place(next_offset)
         return records, _Place(next_offset)
 
     def _request(self, offset: int, max_wait_s: float) -> Awaitable[FetchedPages]:
