@@ -9,6 +9,7 @@ To *admit* a caller is to check, by the rule of the method, that it may call the
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing, suppress
 from typing import Any, Final

@@ -1,6 +1,7 @@
 """The services behind a real gRPC server on the loopback interface."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -229,3 +230,32 @@ def test_reflection_finds_services_and_methods() -> None:
     for name in ("quorumlog.v1.Log.Missing", "quorumlog.v1.Missing.Produce", "missing", ""):
         with pytest.raises(KeyError):
             symbols.FindFileContainingSymbol(name)
+
+
+async def test_a_send_to_a_caller_that_has_gone_logs_no_error(cluster, caplog) -> None:
+    """The final status can fail like this too, but only in a race that no test can force."""
+    path = "/quorumlog.v1.Log/Consume"
+    tasks = asyncio.Queue()
+
+    async def write_too_much(request, context):
+        await context.write(b"")
+        tasks.put_nowait(asyncio.current_task())
+        await context.write(bytes(MAX_MESSAGE_BYTES))
+
+    GrpcHandlers(cluster.services)
+    _, service, name = path.split("/")
+    handlers = {name: grpc.unary_stream_rpc_method_handler(write_too_much)}
+    server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(service, handlers)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with open_channel(f"127.0.0.1:{port}") as channel:
+        for _ in range(20):
+            call = channel.unary_stream(path)(b"")
+            task = await tasks.get()
+            call.cancel()
+            await asyncio.wait([task])
+    await stop_server(server)
+    assert "ExecuteBatchError" not in caplog.text
+    of_the_program = "ExecuteBatchError raised in core by servicer method [/shop.Orders/List]"
+    logging.getLogger("grpc._cython.cygrpc").error(of_the_program)
+    assert of_the_program in caplog.text
