@@ -57,11 +57,22 @@ takes memory (docs/design/overload.md#new-grpc-calls)."""
 _FIRST_REQUEST_S: Final = 0.5
 """How long the refusal of a stream waits for the caller's first message."""
 
+_FAILED_SENDS: Final = tuple(
+    f"ExecuteBatchError raised in core by servicer method [/{package}."
+    for package in ("quorumlog", "log.v1", "grpc.health")
+)
+
 _OnFailure = Callable[[Method, GrpcCaller, BaseException], None]
 
 
 def _ignore(method: Method, caller: GrpcCaller, error: BaseException) -> None:
     pass
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """If a caller cancels while the status of its call is sent, gRPC logs that as a bug of the
+    server. The handler has returned by then, so only a filter can prevent it."""
+    return not record.getMessage().startswith(_FAILED_SENDS)
 
 
 class GrpcHandlers:
@@ -80,6 +91,7 @@ class GrpcHandlers:
         Clients can move the messages of duplex methods to the port of ``listener``. ``relay`` takes
         the calls of clients that name another node. With ``sockets``, a stalled client can lose its
         connection. ``stranded`` is told of the calls that fail."""
+        logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
         self._on_failure: _OnFailure = _ignore if stranded is None else stranded.call_failed
         listener = listener or StreamListener()
         self._handlers = {
@@ -173,7 +185,7 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
 
 def _writer_of(context: Any) -> Callable[[bytes], Awaitable[None]]:
     """A write that waits for flow control fails when the caller cancels, before gRPC cancels the
-    handler. gRPC would log that error as a bug of the server."""
+    handler. Both are a cancellation for the method."""
 
     async def write(response: bytes) -> None:
         try:
