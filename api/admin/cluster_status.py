@@ -15,7 +15,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
 from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.host import REOPENING
@@ -28,7 +28,6 @@ from quorumlog.status.reports.replica_states import (
     ReplicaView,
 )
 from quorumlog.status.reports.usage import DiskFault, Usage
-from quorumlog.status.safety import names_of
 from quorumlog.status.stopping import WAY_OUT_IF_STUCK
 from quorumlog.status.warnings import UNREACHABLE_S
 from quorumlog.types import LOSS_JUMP, METADATA_GROUP, NodeId, RaftGroupId

@@ -3,13 +3,12 @@
 from quorumlog.admin.loss_acceptance import LossAcceptance, LossPlan
 from quorumlog.broker.broker import Broker
 from quorumlog.errors import InvalidArgument
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.replication.repair.damage import Outlook
 from quorumlog.runtime.tasks import shielded
 from quorumlog.status.reports.damage import MAX_RANGES, describe_all
-from quorumlog.status.safety import names_of
 
 
 async def accept_loss(broker: Broker, request: pb.AcceptLossRequest) -> pb.AcceptLossResponse:

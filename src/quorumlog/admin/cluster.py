@@ -57,7 +57,7 @@ from quorumlog.metadata.placement import (
     within_reach,
 )
 from quorumlog.metadata.proposer import wait_for_metadata
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.workers import (
@@ -74,7 +74,6 @@ from quorumlog.status.safety import (
     argument_for,
     check_metadata_voters,
     check_reassignments,
-    names_of,
     voters_without,
 )
 from quorumlog.status.stopping import StopCheck, check_stop

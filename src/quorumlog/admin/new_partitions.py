@@ -17,8 +17,8 @@ from quorumlog.broker.broker import Broker
 from quorumlog.errors import UnsafeChange
 from quorumlog.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.metadata.model import Liveness, MembershipStatus, NodeInfo, Topic
+from quorumlog.metadata.state import names_of
 from quorumlog.protocol.workers import machine_of, machines_of
-from quorumlog.status.safety import names_of
 from quorumlog.types import NodeId
 
 

@@ -26,12 +26,12 @@ from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.commands import BARRIER
 from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.metadata.model import PartitionInfo, Topic
+from quorumlog.metadata.state import names_of
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.runtime.tasks import gather, shielded
 from quorumlog.status.reports.copies import Copy
-from quorumlog.status.safety import names_of
 from quorumlog.status.survey import MAX_GROUPS
 from quorumlog.types import NodeId, RaftGroupId
 

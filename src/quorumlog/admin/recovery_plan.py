@@ -15,7 +15,7 @@ from quorumlog.control.takeovers import ordered_generation
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.metadata.levels import LEVEL_0_6
 from quorumlog.metadata.model import MembershipStatus, PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol.topic_config import UNSET
 from quorumlog.protocol.workers import machine_of
 from quorumlog.quoting import command_line
@@ -23,7 +23,7 @@ from quorumlog.replication.catch_up.generations import MAX_NUMBER, Generation, L
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.quorum import Tally, Vote, tally
 from quorumlog.status.reports.copies import Copy
-from quorumlog.status.safety import argument_for, names_of
+from quorumlog.status.safety import argument_for
 from quorumlog.types import NodeId
 
 

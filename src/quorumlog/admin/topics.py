@@ -28,7 +28,6 @@ from typing import Any, Final, NamedTuple
 from quorumlog.admin.metadata_commands import apply_command
 from quorumlog.admin.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
-from quorumlog.control.purge import purge_command
 from quorumlog.errors import CodecUnavailable, InvalidArgument, NotFound, Unavailable
 from quorumlog.log.format.libraries import NAMES, is_available
 from quorumlog.metadata._pb import metadata_pb2
@@ -39,6 +38,7 @@ from quorumlog.metadata.deleted import (
     check_not_reserved,
     check_survives,
     is_staged,
+    purge_command,
 )
 from quorumlog.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.metadata.levels import LEVEL_0_3
@@ -49,7 +49,6 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
 from quorumlog.runtime.tasks import gather
-from quorumlog.status.safety import check_reassignments
 from quorumlog.types import NodeId
 
 Settings = Mapping[str, Any]
@@ -173,6 +172,7 @@ class TopicAdmin:
             # Compute the moves that the command will cause, to refuse those that are unsafe now.
             moves = resized(metadata.topics(), topic, replicas, eligible)
             from quorumlog.admin.damage_checks import check_moves_keep_copies
+            from quorumlog.status.safety import check_reassignments
 
             await check_moves_keep_copies(self._broker, moves)
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])

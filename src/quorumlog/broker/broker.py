@@ -50,7 +50,7 @@ from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.storage import NOT_CONFIGURED
 from quorumlog.partition.client_state import ClientState
 from quorumlog.partition.key_lookups import LookupNeeded
@@ -93,10 +93,7 @@ from quorumlog.runtime.admission import AdmissionControl
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.status.gossip_view import RUNNING, without_removed
-from quorumlog.status.reports.led_groups import LedGroups
-from quorumlog.status.reports.replica_states import ReplicaStates
 from quorumlog.status.reports.usage import DiskFault, Usage
-from quorumlog.status.safety import names_of, with_impaired
 from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
@@ -111,7 +108,10 @@ if TYPE_CHECKING:
     from quorumlog.partition.transaction_state import OpenTransaction
     from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
     from quorumlog.status.reports.copies import Copy
+    from quorumlog.status.reports.led_groups import LedGroups
     from quorumlog.status.reports.replacements import Replacement
+    from quorumlog.status.reports.replica_states import ReplicaStates
+    from quorumlog.tiering.identity import BucketIdentity
     from quorumlog.tiering.object_check import ObjectCheck
 
 _TRANSFER_TIMEOUT_S = 5.0
@@ -173,7 +173,10 @@ class Broker:
             ),
             propose=self.propose_metadata,
         )
-        self.bucket = controller.bucket
+
+    @property
+    def bucket(self) -> "BucketIdentity":
+        return self._controller.bucket
 
     # Only reads and backups need the next parts, and import them.
 
@@ -969,7 +972,7 @@ class Broker:
         """The file descriptors for partitions of each node that has a limit."""
         return self._controller.gossip.descriptor_limits()
 
-    async def led_groups(self, groups: Sequence[RaftGroupId]) -> LedGroups:
+    async def led_groups(self, groups: Sequence[RaftGroupId]) -> "LedGroups":
         """The ``groups`` as their leaders see them, with their impaired replicas. 0 is the metadata
         group.
 
@@ -977,6 +980,8 @@ class Broker:
         an election."""
         if not groups:
             return {}
+        from quorumlog.status.safety import with_impaired
+
         survey, alive = self._controller.survey, self.alive_nodes()
         led, states, disk_faults = await gather(
             survey.led_groups(groups, alive),
@@ -1001,7 +1006,7 @@ class Broker:
 
     async def replica_states(
         self, groups: Sequence[RaftGroupId] = (), *, may_be_recent: bool = False
-    ) -> ReplicaStates:
+    ) -> "ReplicaStates":
         """The state of the replicas of ``groups``; without ``groups``, of all groups.
 
         All nodes that are up are asked, for two seconds at most. With ``may_be_recent``, the result

@@ -10,13 +10,15 @@ Each runs in a ``ReconcileLoop``, which calls it after a trigger or at an interv
 every node, some only for the partitions that this node leads, and some only at the leader of the
 metadata. This module decides nothing itself. It has three parts:
 
-1. The ``_create_`` methods build the reconcilers, and connect them.
+1. The ``_create_`` methods build the reconcilers that every start needs, and connect them. The
+   cached properties import and build the others, which a short program with ``file:`` never uses.
 2. ``start`` opens group 0, and starts a task for each loop.
 3. The triggers at the end wake the loops when the metadata or a leadership changes.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
@@ -31,16 +33,11 @@ from quorumlog.control.leaders.leader_balance import (
     BalanceConfig,
     LeaderBalanceReconciler,
 )
-from quorumlog.control.liveness import FailureDetector, LivenessReconciler
 from quorumlog.control.local_replicas import LocalReplicaReconciler
 from quorumlog.control.loop import ReconcileLoop, Reconciler
 from quorumlog.control.members.claim_check import ClaimCheck, is_address
-from quorumlog.control.members.metadata_voters import MetadataVoterReconciler
-from quorumlog.control.members.reachability import Peer, Reachability
 from quorumlog.control.members.registration import RegistrationReconciler
-from quorumlog.control.placement.move_room import MoveRoom
 from quorumlog.control.placement.reassignment import ReassignmentReconciler
-from quorumlog.control.purge import PurgeReconciler
 from quorumlog.control.rates import RateMeter
 from quorumlog.control.read_caches import ReadCacheReconciler
 from quorumlog.errors import (
@@ -80,22 +77,28 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import start_task
 from quorumlog.status.gossip_view import GossipView
 from quorumlog.status.reports.usage import Usage
-from quorumlog.status.survey import GroupSurvey
-from quorumlog.status.usage import UsageSurvey
-from quorumlog.status.warnings import ClusterWatch
-from quorumlog.tiering.holders import Holders
-from quorumlog.tiering.identity import BucketIdentity
-from quorumlog.tiering.uploads import UploadReconciler
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.control.liveness import FailureDetector, LivenessReconciler
+    from quorumlog.control.members.metadata_voters import MetadataVoterReconciler
+    from quorumlog.control.members.reachability import Peer, Reachability
     from quorumlog.control.metadata_rescue import MetadataRescue
     from quorumlog.control.partition_contents import PartitionContents
     from quorumlog.control.placement.balance import BalanceReconciler
+    from quorumlog.control.placement.move_room import MoveRoom
+    from quorumlog.control.purge import PurgeReconciler
     from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
     from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
     from quorumlog.status.reports.replacements import Replacement
+    from quorumlog.status.survey import GroupSurvey
+    from quorumlog.status.usage import UsageSurvey
+    from quorumlog.status.warnings import ClusterWatch
+    from quorumlog.tiering.erasure import ErasureStatus
+    from quorumlog.tiering.holders import Holders
+    from quorumlog.tiering.identity import BucketIdentity
     from quorumlog.tiering.object_check import ObjectCheck
+    from quorumlog.tiering.uploads import UploadReconciler
 
 _log = get_logger(__name__)
 
@@ -179,6 +182,9 @@ class Controller:
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting: list[asyncio.Future[None]] = []
         self._on_failure = on_failure
+        self._can_accept = can_accept
+        self._key_stores = key_stores
+        self._closing = AsyncExitStack()
         retention = retention or RetentionConfig()
         balance = balance or BalanceConfig()
         self._retention_config = retention
@@ -186,14 +192,13 @@ class Controller:
             ObjectStorage(tiering or TieringConfig()), lambda: self.metadata.cluster_id
         )
         self._create_loops(retention, balance)
-        self._create_views(can_accept)
         self._create_proposer(require_level)
-        self._create_local_replicas(capacity, key_stores, index_executor)
-        self._create_bucket_duties()
+        self._create_local_replicas(capacity, index_executor)
         self._create_cleanup(retention, compaction_executor)
         self._create_partition_duties()
-        self._create_metadata_duties()
         self._calm_s = balance.calm_s
+        if self.has_bucket or not host.is_alone:
+            _ = self.bucket, self._uploads, self.watch  # these observe from the start
         if not host.is_alone:
             self._create_cluster_duties(membership, balance)
         self.metadata.on_change(self._metadata_changed)
@@ -221,38 +226,6 @@ class Controller:
         self._quarantine_loop = self._routine_loop(interval_s=_QUARANTINE_INTERVAL_S)
         self._host.space.on_low(self._quarantine_loop.trigger)
 
-    def _create_views(self, can_accept: Callable[[], bool]) -> None:
-        """Create the parts that find out about the other nodes."""
-        self.reachability = Reachability(
-            node_id=self.node_id,
-            cluster_id=lambda: self.cluster_id,
-            peers=self._running_peers,
-            own_address=lambda: self.gossip.address_of(self.node_id),
-            identify=self._calls.identify,
-            last_contact_at=self._host.last_contact_at,
-            clock=self.clock,
-            on_change=self._drain_loop.trigger,
-            can_accept=can_accept,
-            is_resting=lambda: self._host.is_resting,
-        )
-        self.survey = GroupSurvey(
-            node_id=self.node_id,
-            host=self._host,
-            calls=self._calls,
-            closed=self.closed_partitions,
-            unheard_s=lambda: self.watch.unheard_s,
-            quarantine=lambda: self.quarantine,
-        )
-        self.watch = ClusterWatch(
-            node_id=self.node_id,
-            host=self._host,
-            metadata=self.metadata,
-            gossip=self.gossip,
-            closed=self.closed_partitions,
-            is_unreachable=lambda node: node in self.unreachable_nodes(),
-            clock=self.clock,
-        )
-
     def _create_proposer(self, require_level: Callable[[Level], Awaitable[None]]) -> None:
         self._proposer = proposer = MetadataProposer(
             node_id=self.node_id,
@@ -272,7 +245,7 @@ class Controller:
         )
 
     def _create_local_replicas(
-        self, capacity: PartitionCapacity | None, key_stores: KeyStores, index_executor: Executor
+        self, capacity: PartitionCapacity | None, index_executor: Executor
     ) -> None:
         """Create the parts that open this node's replicas, index them and measure them."""
         self._local_replicas = local_replicas = LocalReplicaReconciler(
@@ -294,14 +267,11 @@ class Controller:
         self.deferred = local_replicas.deferred
         """The partitions that stay closed until :meth:`open_partitions`."""
         self._rates = RateMeter(self.partitions, self.metadata, self.clock)
-        self.usage = UsageSurvey(
-            self.node_id, self._host, self._calls, self._complete_usage, key_stores.sizes
-        )
         self._key_indexes = KeyIndexReconciler(
             node_id=self.node_id,
             host=self._host,
             metadata=self.metadata,
-            stores=key_stores,
+            stores=self._key_stores,
             has_descriptors=local_replicas.has_descriptors,
             executor=index_executor,
             reader=self.bucket_reader,
@@ -328,20 +298,6 @@ class Controller:
         usage = self._rates.add_to(usage, topic)
         return replace(usage, bucket=self.bucket.report(), with_transactions=with_transactions)
 
-    def _create_bucket_duties(self) -> None:
-        host, metadata, storage = self._host, self.metadata, self.bucket_reader.storage
-        self.bucket: BucketIdentity = BucketIdentity(
-            host=host,
-            metadata=metadata,
-            gossip=self.gossip,
-            storage=storage,
-            usage=self.usage,
-            is_caught_up=lambda: self.caught_up,
-            requeue=self._bucket_loop.trigger,
-            on_change=self._upload_loop.trigger,
-        )
-        self._holders = Holders(host, metadata, self.gossip, storage, self.bucket.access)
-
     def _producer_memory(self, group: RaftGroupId) -> ProducerMemory | None:
         """None: release 0.3 could not read the command that repeats the batches of producers."""
         if not self.metadata.has_level(LEVEL_0_4):
@@ -356,7 +312,7 @@ class Controller:
         )
 
     def _create_cleanup(self, retention: RetentionConfig, compaction_executor: Executor) -> None:
-        """Create the parts that delete, upload and compact old records, and trim the metadata's
+        """Create the parts that delete and compact old records, and trim the metadata's
         log."""
         self._retention = RetentionReconciler(
             node_id=self.node_id,
@@ -368,18 +324,6 @@ class Controller:
             oldest_objects=lambda group: self._uploads.oldest_objects(group),
             bucket=self.bucket_reader,
         )
-        self._uploads: UploadReconciler = UploadReconciler(
-            host=self._host,
-            metadata=self.metadata,
-            holders=self._holders,
-            partitions=self._retention.partitions,
-            ages=self._retention.ages,
-            indexes=self.key_indexes,
-            reader=self.bucket_reader,
-            config=retention,
-            on_moved=self.retention_loop.trigger,
-        )
-        self.erasure_status = self._uploads.erasure_status
         self.ages = self._retention.ages
         self.cleaned = self._retention.partitions.cleaned
         self._host.space.on_low(self.retention_loop.trigger)
@@ -390,7 +334,7 @@ class Controller:
             interval_s=retention.interval_s,
             on_committed=self._local_compaction_loop.trigger,
             erases_objects=lambda: self.metadata.has_level(LEVEL_0_4),
-            unscavenged_objects=self._uploads.unscavenged_objects,
+            unscavenged_objects=lambda group: self._uploads.unscavenged_objects(group),
         )
         self._local_compaction = LocalCompactionReconciler(
             host=self._host,
@@ -427,46 +371,15 @@ class Controller:
 
     def _create_partition_duties(self) -> None:
         """The reconcilers for the groups that this node leads."""
-        self.move_room = MoveRoom(
-            node_id=self.node_id,
-            host=self._host,
-            metadata=self.metadata,
-            usage=self.usage,
-            is_alive=self.gossip.is_alive,
-            requeue=self._room_loop.trigger,
-            on_checked=self._reassignment_loop.trigger,
-            bucket_access=self.bucket.access,
-            clock=self.clock,
-        )
         self._reassignment = ReassignmentReconciler(
             node_id=self.node_id,
             host=self._host,
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
             is_confirmed=partial(self._freshness.is_confirmed, "members"),
-            verdict_on=self.move_room.verdict_on,
+            verdict_on=lambda partition: self.move_room.verdict_on(partition),
             propose=self.propose,
             requeue=self._reassignment_loop.trigger,
-        )
-
-    def _create_metadata_duties(self) -> None:
-        """The reconcilers that work only at the metadata's leader."""
-        self._liveness = LivenessReconciler(
-            metadata=self.metadata,
-            gossip=self.gossip,
-            replica=lambda: self.replica,
-            detector=self._failure_detector(),
-            propose=self._proposer.propose_as_leader,
-            clock=self._host.clock,
-        )
-        self._metadata_voters = MetadataVoterReconciler(
-            node_id=self.node_id,
-            metadata=self.metadata,
-            gossip=self.gossip,
-            replica=lambda: self.replica,
-            propose=self._proposer.propose_as_leader,
-            clock=self.clock,
-            is_unreachable=self.reachability.is_unreachable,
         )
 
     def _create_cluster_duties(self, membership: Membership, balance: BalanceConfig) -> None:
@@ -525,10 +438,160 @@ class Controller:
     def _cannot_serve(self, group: RaftGroupId, node: NodeId) -> bool:
         return self._host.replicas[group].is_busy(node) or self._holders.is_unfit(group, node)
 
+    # -- parts that are imported and created at their first use ---------------------------------
+
+    @cached_property
+    def reachability(self) -> "Reachability":
+        from quorumlog.control.members.reachability import Reachability
+
+        return Reachability(
+            node_id=self.node_id,
+            cluster_id=lambda: self.cluster_id,
+            peers=self._running_peers,
+            own_address=lambda: self.gossip.address_of(self.node_id),
+            identify=self._calls.identify,
+            last_contact_at=self._host.last_contact_at,
+            clock=self.clock,
+            on_change=self._drain_loop.trigger,
+            can_accept=self._can_accept,
+            is_resting=lambda: self._host.is_resting,
+        )
+
+    @cached_property
+    def survey(self) -> "GroupSurvey":
+        from quorumlog.status.survey import GroupSurvey
+
+        return GroupSurvey(
+            node_id=self.node_id,
+            host=self._host,
+            calls=self._calls,
+            closed=self.closed_partitions,
+            unheard_s=lambda: self.watch.unheard_s,
+            quarantine=lambda: self.quarantine,
+        )
+
+    @cached_property
+    def watch(self) -> "ClusterWatch":
+        from quorumlog.status.warnings import ClusterWatch
+
+        return ClusterWatch(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            closed=self.closed_partitions,
+            is_unreachable=lambda node: node in self.unreachable_nodes(),
+            clock=self.clock,
+        )
+
+    @cached_property
+    def usage(self) -> "UsageSurvey":
+        from quorumlog.status.usage import UsageSurvey
+
+        return UsageSurvey(
+            self.node_id, self._host, self._calls, self._complete_usage, self._key_stores.sizes
+        )
+
+    @cached_property
+    def move_room(self) -> "MoveRoom":
+        from quorumlog.control.placement.move_room import MoveRoom
+
+        return MoveRoom(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            usage=self.usage,
+            is_alive=self.gossip.is_alive,
+            requeue=self._room_loop.trigger,
+            on_checked=self._reassignment_loop.trigger,
+            bucket_access=self.bucket.access,
+            clock=self.clock,
+        )
+
+    @cached_property
+    def _liveness(self) -> "LivenessReconciler":
+        from quorumlog.control.liveness import LivenessReconciler
+
+        return LivenessReconciler(
+            metadata=self.metadata,
+            gossip=self.gossip,
+            replica=lambda: self.replica,
+            detector=self._failure_detector(),
+            propose=self._proposer.propose_as_leader,
+            clock=self._host.clock,
+        )
+
+    @cached_property
+    def _metadata_voters(self) -> "MetadataVoterReconciler":
+        from quorumlog.control.members.metadata_voters import MetadataVoterReconciler
+
+        return MetadataVoterReconciler(
+            node_id=self.node_id,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            replica=lambda: self.replica,
+            propose=self._proposer.propose_as_leader,
+            clock=self.clock,
+            is_unreachable=self.reachability.is_unreachable,
+        )
+
+    @cached_property
+    def _purge(self) -> "PurgeReconciler":
+        from quorumlog.control.purge import PurgeReconciler
+
+        return PurgeReconciler(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            storage=self.bucket_reader.storage,
+            bucket=self.bucket,
+            propose=self.propose,
+            lone_clock=self.lone_clock,
+        )
+
+    @cached_property
+    def bucket(self) -> "BucketIdentity":
+        from quorumlog.tiering.identity import BucketIdentity
+
+        return BucketIdentity(
+            host=self._host,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            storage=self.bucket_reader.storage,
+            usage=self.usage,
+            is_caught_up=lambda: self.caught_up,
+            requeue=self._bucket_loop.trigger,
+            on_change=self._upload_loop.trigger,
+        )
+
+    @cached_property
+    def _holders(self) -> "Holders":
+        from quorumlog.tiering.holders import Holders
+
+        storage = self.bucket_reader.storage
+        return Holders(self._host, self.metadata, self.gossip, storage, self.bucket.access)
+
+    @cached_property
+    def _uploads(self) -> "UploadReconciler":
+        from quorumlog.tiering.uploads import UploadReconciler
+
+        uploads = UploadReconciler(
+            host=self._host,
+            metadata=self.metadata,
+            holders=self._holders,
+            partitions=self._retention.partitions,
+            ages=self._retention.ages,
+            indexes=self.key_indexes,
+            reader=self.bucket_reader,
+            config=self._retention_config,
+            on_moved=self.retention_loop.trigger,
+        )
+        self._closing.push_async_callback(uploads.close)
+        return uploads
+
     @cached_property
     def balance(self) -> "BalanceReconciler":
-        """Created at the first use, because a node without a network needs it only to tell its
-        plan."""
+        """A node without a network needs it only to tell its plan."""
         from quorumlog.control.placement.balance import BalanceReconciler
 
         return BalanceReconciler(
@@ -547,7 +610,6 @@ class Controller:
 
     @cached_property
     def quarantine(self) -> "QuarantineReconciler":
-        """Created at the first use, which a short program with ``file:`` does not reach."""
         from quorumlog.control.quarantine import ClusterGroups
         from quorumlog.replication.quarantine.reconciler import QuarantineReconciler
 
@@ -565,6 +627,8 @@ class Controller:
         from quorumlog.tiering.object_check import ObjectCheck
 
         return ObjectCheck(self._host, self.metadata, self.bucket_reader, self.bucket)
+
+    # -- running -------------------------------------------------------------------------------
 
     async def start(
         self,
@@ -604,29 +668,21 @@ class Controller:
             propose=self._proposer.propose_as_leader,
         )
         first = _FirstLevel(self, self._proposer, first_level, first_settings, then=registration)
-        self._purge = PurgeReconciler(
-            node_id=self.node_id,
-            host=self._host,
-            metadata=self.metadata,
-            storage=self.bucket_reader.storage,
-            bucket=self.bucket,
-            propose=self.propose,
-            lone_clock=self.lone_clock,
-        )
         self._start_tasks(registration=first)
 
-    def _periodic_reconcilers(self) -> list[Reconciler]:
-        """The reconcilers that need no trigger. Each gets a loop that calls it every second."""
-        periodic: list[Reconciler] = [self._liveness]
+    def _periodic_reconcilers(self) -> list[Callable[[], Reconciler]]:
+        """Functions that return the reconcilers that need no trigger. Each gets a loop that calls
+        it every second."""
+        periodic: list[Callable[[], Reconciler]] = [lambda: self._liveness]
         if not self._host.is_alone:
-            periodic += self._replacement, self._growth, self.balance
+            periodic += lambda: self._replacement, lambda: self._growth, lambda: self.balance
         periodic += [
-            self._purge,
-            self._rates,
-            self.reachability,
-            self._metadata_voters,
-            ReadCacheReconciler(self._host),
-            _UnknownMetadata(self._host, self._on_failure),
+            lambda: self._purge,
+            lambda: self._rates,
+            lambda: self.reachability,
+            lambda: self._metadata_voters,
+            partial(ReadCacheReconciler, self._host),
+            partial(_UnknownMetadata, self._host, self._on_failure),
         ]
         if self.has_bucket:
             from quorumlog.tiering.upkeep import BucketUpkeep
@@ -635,7 +691,8 @@ class Controller:
             upkeep = BucketUpkeep(
                 self._host, self.metadata, storage, interval_s, lambda: self.bucket.is_usable
             )
-            periodic += upkeep, self.object_check
+            object_check = self.object_check
+            periodic += lambda: upkeep, lambda: object_check
         return periodic
 
     def _start_tasks(self, registration: Reconciler) -> None:
@@ -652,9 +709,9 @@ class Controller:
                 self._index_loop.run(self._key_indexes),
                 self._registration_loop.run(registration),
                 self._reassignment_loop.run(self._reassignment),
-                self._room_loop.run(self.move_room),
+                self._room_loop.run_lazily(lambda: self.move_room),
                 *([self._drain_loop.run(self._drain)] if has_peers else []),
-                *(self._routine_loop(interval_s=_INTERVAL_S).run(duty) for duty in periodic),
+                *(self._routine_loop(interval_s=_INTERVAL_S).run_lazily(it) for it in periodic),
                 self.retention_loop.run(self._retention),
                 self._compaction_loop.run(self._compaction),
                 self._local_compaction_loop.run(self._local_compaction),
@@ -663,9 +720,9 @@ class Controller:
                 self._local_replicas.complete_group_list(
                     lambda: self.wait_applied(lambda: self.caught_up)
                 ),
-                self._upload_loop.run(self._uploads),
-                self._bucket_loop.run(self.bucket),
-                self._quarantine_loop.run(_Later(lambda: self.quarantine)),
+                self._upload_loop.run_lazily(lambda: self._uploads),
+                self._bucket_loop.run_lazily(lambda: self.bucket),
+                self._quarantine_loop.run_lazily(lambda: self.quarantine),
             )
         ]
         if self._on_failure is not None:
@@ -722,7 +779,9 @@ class Controller:
             await self._quarantine_loop.call()
         if self._local_replicas.has_removals:
             await self._replica_loop.call()
-        cleaners = self._uploads, self._retention, self._compaction, self._local_compaction
+        if self.has_bucket and self._uploads.is_busy:
+            return True
+        cleaners = self._retention, self._compaction, self._local_compaction
         return any(cleaner.is_busy for cleaner in cleaners)
 
     def _task_ended(self, task: "asyncio.Task[None]") -> None:
@@ -736,13 +795,16 @@ class Controller:
         if self._tasks:
             await asyncio.wait(self._tasks)
         await self._reassignment.close()
-        await self._uploads.close()
+        await self._closing.aclose()
         await self._key_indexes.close()
         await self.bucket_reader.close()
 
     @property
     def has_bucket(self) -> bool:
         return self.bucket_reader.storage.config.bucket is not None
+
+    def erasure_status(self, group: RaftGroupId) -> "ErasureStatus | None":
+        return self._uploads.erasure_status(group)
 
     def cluster_time_ms(self) -> int:
         """The time in ms since 1970 by the clocks of all nodes, or by this node's while the others
@@ -753,10 +815,14 @@ class Controller:
     def unreachable_nodes(self) -> dict[NodeId, Unreachable]:
         """The running nodes that cannot be reached at the address that they advertise: by most of
         the other nodes, or by this one. With that address and the reason."""
+        if self._host.is_alone:
+            return {}
         return self.reachability.found_here() | self.reachability.unreachable()
 
-    def _running_peers(self) -> dict[NodeId, Peer]:
+    def _running_peers(self) -> "dict[NodeId, Peer]":
         """The other nodes of this cluster that run according to gossip, with their addresses."""
+        from quorumlog.control.members.reachability import Peer
+
         known = {NodeId(node.id) for node in self.metadata.nodes()}
         replica = self._host.replicas.get(METADATA_GROUP)
         if replica is not None:
@@ -769,7 +835,9 @@ class Controller:
                 peers[node] = Peer(members[0].name, address)
         return peers
 
-    def _failure_detector(self) -> FailureDetector:
+    def _failure_detector(self) -> "FailureDetector":
+        from quorumlog.control.liveness import FailureDetector
+
         return FailureDetector(
             node_id=self.node_id,
             metadata=self.metadata,
@@ -956,16 +1024,6 @@ class Controller:
         for changed in waiting:
             if not changed.done():
                 changed.set_result(None)
-
-
-class _Later:
-    """A reconciler that is created at its first call."""
-
-    def __init__(self, reconciler: Callable[[], Reconciler]) -> None:
-        self._reconciler = reconciler
-
-    async def reconcile(self) -> float | None:
-        return await self._reconciler().reconcile()
 
 
 class _FirstLevel:

@@ -8,6 +8,7 @@ loops, and triggers a loop when something has changed.
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
@@ -83,6 +84,11 @@ class ReconcileLoop:
         Raises:
             InvariantViolation: a bug, as is every exception that is no QuorumlogError or OSError.
         """
+        await self.run_lazily(lambda: reconciler)
+
+    async def run_lazily(self, create: Callable[[], Reconciler]) -> None:
+        """As :meth:`run`, but ``create`` makes the reconciler when its first call is due."""
+        reconciler = None
         wait_s = self._interval_s
         while True:
             try:
@@ -99,6 +105,8 @@ class ReconcileLoop:
             wait_s = self._interval_s
             ended, self._next_call = self._next_call, None
             try:
+                if reconciler is None:
+                    reconciler = create()
                 next_s = await reconciler.reconcile()
             except InvariantViolation:
                 raise

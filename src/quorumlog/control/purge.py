@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable
 from quorumlog.cleaning.lone_clock import LoneClock
 from quorumlog.errors import ConfigError, StorageError, Unavailable
 from quorumlog.metadata._pb import metadata_pb2
-from quorumlog.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.metadata.deleted import DeletedTopic, is_staged, purge_command
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.storage import ObjectStorage
 from quorumlog.replication.clocks import ClockTrust
@@ -158,12 +158,3 @@ class PurgeReconciler:
             await self._propose(purge_command(topics))
         for deleted in topics:
             _log.info("deleted_topic_purged", topic=deleted.topic.name, reason=reason)
-
-
-def purge_command(topics: list[DeletedTopic]) -> metadata_pb2.Command:
-    """The command names ``kept_until_ms`` too, so that it has no effect on a topic that was
-    brought back and deleted again meanwhile."""
-    message = metadata_pb2.PurgeTopics()
-    for deleted in topics:
-        message.deletions.add(first_group=deleted.first_group, kept_until_ms=deleted.kept_until_ms)
-    return metadata_pb2.Command(purge_topics=message)

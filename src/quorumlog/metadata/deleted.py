@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, UnsafeChange
+from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.events import Change, PartitionRemoved
 from quorumlog.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.protocol.names import STAGED
@@ -114,3 +115,12 @@ def check_survives(
                     f"partition {partition.partition} needs {', '.join(down)}, which the cluster "
                     "is removing: start what is down, or restore the topic from a backup"
                 )
+
+
+def purge_command(topics: list[DeletedTopic]) -> metadata_pb2.Command:
+    """The command names ``kept_until_ms`` too, so that it has no effect on a topic that was
+    brought back and deleted again meanwhile."""
+    message = metadata_pb2.PurgeTopics()
+    for deleted in topics:
+        message.deletions.add(first_group=deleted.first_group, kept_until_ms=deleted.kept_until_ms)
+    return metadata_pb2.Command(purge_topics=message)

@@ -877,3 +877,9 @@ def _check_has_settings(topic: Topic, expected: metadata_pb2.TopicConfig) -> Non
     has_fields = topic.config._changed_by(expected) == topic.config
     if not has_fields or with_kafka_edits({}, expected.kafka_settings) != topic.kafka_settings:
         raise Conflict(f"the settings of topic {topic.name!r} have changed: read them again")
+
+
+def names_of(metadata: MetadataState, nodes: Iterable[NodeId]) -> str:
+    """The names of ``nodes`` for a message. A node without a name appears with its id."""
+    found = ((metadata.node(node), node) for node in nodes)
+    return ", ".join(known.name or node if known is not None else node for known, node in found)

@@ -5,12 +5,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from quorumlog.errors import UnsafeChange
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.repair.damage import Outlook
 from quorumlog.status.reports.damage import DamagedRange, describe_all
 from quorumlog.status.reports.replica_states import ReplicaState, ReplicaStates
-from quorumlog.status.safety import names_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 ByNode = Mapping[NodeId, Sequence[DamagedRange]]

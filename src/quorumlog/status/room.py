@@ -19,11 +19,10 @@ from typing import Final, NamedTuple
 
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.ports import Space
 from quorumlog.protocol.workers import machine_of
 from quorumlog.status.reports.usage import Usage
-from quorumlog.status.safety import names_of
 from quorumlog.types import NodeId, RaftGroupId
 
 _MIB: Final = 1024 * 1024

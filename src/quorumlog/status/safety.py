@@ -21,7 +21,7 @@ from typing import Final
 from quorumlog.errors import UnsafeChange
 from quorumlog.metadata.model import MembershipStatus
 from quorumlog.metadata.placement import Reassignment
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.quoting import shell_word
 from quorumlog.status.reports.led_groups import LedGroup, LedGroups
@@ -174,11 +174,6 @@ def voters_without(
             "another node first; to end the cluster, stop the node and delete its data directory"
         )
     return tuple(sorted([*rest, *candidates[:1]]))
-
-
-def names_of(metadata: MetadataState, nodes: Iterable[NodeId]) -> str:
-    found = ((metadata.node(node), node) for node in nodes)
-    return ", ".join(known.name or node if known is not None else node for known, node in found)
 
 
 def argument_for(metadata: MetadataState, node: NodeId) -> str:

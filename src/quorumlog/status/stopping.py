@@ -20,7 +20,7 @@ from itertools import combinations
 from typing import Final
 
 from quorumlog.metadata.levels import LEVEL_0_2, LEVEL_0_3
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.protocol.releases import Level, release_of
 from quorumlog.protocol.workers import is_part_of, machines_of
 from quorumlog.status.reports.damage import describe_all
@@ -31,7 +31,6 @@ from quorumlog.status.reports.replica_states import (
     ReplicaView,
 )
 from quorumlog.status.reports.usage import DiskFault
-from quorumlog.status.safety import names_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_LISTED: Final = 100

@@ -13,12 +13,11 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from quorumlog.metadata.bucket_access import BucketAccess
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.storage import ObjectStorage
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.status.gossip_view import RUNNING, GossipView
-from quorumlog.status.safety import names_of
 from quorumlog.tiering.registry import TOKEN_TAG, Registry
 from quorumlog.types import NodeId, RaftGroupId
 

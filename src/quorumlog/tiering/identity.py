@@ -42,7 +42,7 @@ from typing import Final
 from quorumlog.errors import ConfigError, StorageError, Unavailable
 from quorumlog.metadata.bucket_access import BucketAccess
 from quorumlog.metadata.events import Change, NodeChanged
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.catalog import Catalog
 from quorumlog.partition.bucket.storage import NOT_CONFIGURED, ObjectStorage
 from quorumlog.partition.uploaded import catalog_of
@@ -51,7 +51,6 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.status.gossip_view import RUNNING, GossipView
 from quorumlog.status.reports.bucket import BucketFault, BucketReport, process_of
-from quorumlog.status.safety import names_of
 from quorumlog.status.usage import UsageSurvey
 from quorumlog.tiering.kept_catalogs import KeptCatalogs
 from quorumlog.tiering.recognition import (

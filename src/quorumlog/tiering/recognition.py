@@ -24,11 +24,10 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.catalog import cluster_of
 from quorumlog.partition.bucket.storage import ObjectStorage
 from quorumlog.status.reports.bucket import BucketFault, BucketReport, process_of
-from quorumlog.status.safety import names_of
 from quorumlog.tiering.registry import Registry
 from quorumlog.types import NodeId, RaftGroupId
 

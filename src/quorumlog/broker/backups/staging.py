@@ -29,7 +29,7 @@ from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
 from quorumlog.metadata.deleted import is_staged
 from quorumlog.metadata.model import PartitionInfo, Topic
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.catalog import Catalog, partition_folder
 from quorumlog.partition.bucket.objects import encode_object, encode_page
 from quorumlog.partition.bucket.storage import ObjectStorage
@@ -38,7 +38,6 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import as_future, shielded
-from quorumlog.status.safety import names_of
 from quorumlog.tiering.registry import Registry
 from quorumlog.types import RaftGroupId
 

@@ -24,7 +24,7 @@ from quorumlog.errors import UnsafeChange
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.bucket_access import BucketAccess
 from quorumlog.metadata.model import MembershipStatus
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.ports import Clock, MemberState
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.replica import Replica
@@ -32,7 +32,7 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.status.gossip_view import GossipView
 from quorumlog.status.reports.led_groups import LedGroups
-from quorumlog.status.safety import check_reassignments, names_of
+from quorumlog.status.safety import check_reassignments
 from quorumlog.status.usage import UsageSurvey
 from quorumlog.types import NodeId, RaftGroupId
 

@@ -37,14 +37,14 @@ from quorumlog.metadata.growth import (
 )
 from quorumlog.metadata.model import PartitionInfo, Topic
 from quorumlog.metadata.placement import PickNode, Reassignment, pick_first
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.ports import Clock, MemberState
 from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.status.gossip_view import GossipView
 from quorumlog.status.reports.led_groups import LedGroups
-from quorumlog.status.safety import check_reassignments, names_of
+from quorumlog.status.safety import check_reassignments
 from quorumlog.status.warnings import Condition
 from quorumlog.types import NodeId, RaftGroupId
 

@@ -14,12 +14,11 @@ from typing import Final, NamedTuple
 from quorumlog.metadata.bucket_access import BucketAccess
 from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.metadata.model import PartitionInfo
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.ports import Clock
 from quorumlog.protocol.releases import release_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.status.room import DiskRoom, moving_partitions, receivers_of
-from quorumlog.status.safety import names_of
 from quorumlog.status.usage import UsageSurvey
 from quorumlog.status.warnings import Condition
 from quorumlog.types import NodeId, RaftGroupId

@@ -22,9 +22,8 @@ A *configuration* (``Members``) lists the voters and learners of a partition's R
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog.control.placement.move_room import Verdict
 from quorumlog.errors import QuorumlogError
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.model import PartitionInfo
@@ -86,6 +85,9 @@ MAX_REPORTED: Final = 1000
 _POLL_S: Final = 0.2
 """The interval between two checks while a reassignment is under way."""
 
+if TYPE_CHECKING:
+    from quorumlog.control.placement.move_room import Verdict
+
 _log = get_logger(__name__)
 
 
@@ -119,7 +121,7 @@ class ReassignmentReconciler:
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
         is_confirmed: Callable[[RaftGroupId, int], bool],
-        verdict_on: Callable[[PartitionInfo], Verdict],
+        verdict_on: Callable[[PartitionInfo], "Verdict"],
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         requeue: Callable[[], None],
     ) -> None:
@@ -266,7 +268,9 @@ class ReassignmentReconciler:
         up = (node for node in switch.voters if self._takes_part(replica, node))
         return all(map(replica.may_succeed, new_voters)) and any(map(replica.may_succeed, up))
 
-    def _wait_for_room(self, replica: Replica, partition: PartitionInfo, verdict: Verdict) -> None:
+    def _wait_for_room(
+        self, replica: Replica, partition: PartitionInfo, verdict: "Verdict"
+    ) -> None:
         """Stop the copies that may not continue. A partial copy would keep its room from other
         writes for as long as the move waits, so it is deleted."""
         members = replica.core.members

@@ -13,7 +13,7 @@ from quorumlog.control.placement.new_replicas import NewReplicas
 from quorumlog.errors import UnsafeChange
 from quorumlog.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.metadata.placement import Reassignment, apart_from, evacuation
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.ports import MemberState
 from quorumlog.quoting import command_line
 from quorumlog.status.reports.led_groups import LedGroups
@@ -21,7 +21,6 @@ from quorumlog.status.safety import (
     argument_for,
     check_metadata_voters,
     check_reassignments,
-    names_of,
     voters_without,
 )
 from quorumlog.types import NodeId

@@ -3,13 +3,12 @@
 from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog.metadata.state import MetadataState
+from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.repair.damage import BUCKET, CHECKSUM, MEMORY, NO_COPY, Repair, describe
 from quorumlog.runtime.metrics import Samples
 from quorumlog.status.damage import name_of
-from quorumlog.status.safety import names_of
 from quorumlog.types import NodeId
 
 _SHOWN_MS: Final = 3_600_000
