@@ -60,6 +60,7 @@ import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
 import quorumlog.log.format.kafka.columns
 import quorumlog.log.format.kafka.translation
+import quorumlog.log.holes.flipped_bits
 import quorumlog.log.key_index.conversion
 import quorumlog.log.key_index.runs.store
 import quorumlog.log.positions.reader
@@ -79,6 +80,7 @@ import quorumlog.protocol.table_results
 import quorumlog.replication.catch_up.recovery
 import quorumlog.replication.catch_up.rejoin
 import quorumlog.replication.catch_up.takeover
+import quorumlog.replication.journal.salvage
 import quorumlog.replication.quarantine.clearing
 import quorumlog.replication.quarantine.reconciler
 import quorumlog.replication.repair.repairs
