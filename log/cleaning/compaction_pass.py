@@ -283,6 +283,7 @@ class Pass:
             start_offset,
             self._tombstones_before(info),
             order,
+            self._keeps_history,
         )
 
     def _filter_all(

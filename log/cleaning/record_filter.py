@@ -45,6 +45,8 @@ class FilterRules:
         tombstones_before: a tombstone that is the newest record of its key is removed if it is
             before this offset.
         order: in a replica of a partition, it decides about commands, and replaces ``producers``.
+        keeps_history: ``keys`` removes no tombstone. A reader that has seen older records of the
+            key must meet it before any newer record, also while only some segments are rewritten.
     """
 
     keys: KeyMap
@@ -53,6 +55,7 @@ class FilterRules:
     start_offset: Offset
     tombstones_before: Offset
     order: Order | None = None
+    keeps_history: bool = False
 
     def needs_header(self, header: BatchHeader) -> bool:
         """Whether a batch without remaining records is needed to recognize duplicates."""
@@ -152,7 +155,10 @@ def _select(
     base_offset = header.base_offset
     for delta, key, is_tombstone, field in iterate_keyed(header, body):
         offset = base_offset + delta
-        if offset < rules.start_offset or (key is not None and rules.keys.newest(key) > offset):
+        is_superseded = key is not None and rules.keys.newest(key) > offset
+        if is_tombstone and rules.keeps_history:
+            is_superseded = False
+        if is_superseded or offset < rules.start_offset:
             dropped += 1
             continue
         if is_tombstone and key is not None and offset < rules.cleaned_to:

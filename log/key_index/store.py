@@ -100,7 +100,8 @@ class Changes:
 
 @dataclass(slots=True)
 class Removals:
-    """Records that compaction removes. They are always the oldest ones of their keys."""
+    """Records that compaction removes. They are the oldest ones of their keys, except that
+    scavenging keeps older tombstones. Those are deleted, so only searches have to find them."""
 
     last_offsets: dict[bytes, Offset] = field(default_factory=dict)
     """Of each key, the offset of the newest removed record."""

@@ -324,6 +324,23 @@ async def test_scavenging_removes_only_deleted_and_truncated_records(topic: Topi
 
 @pytest.mark.long
 @with_topic
+async def test_a_replica_that_copies_a_scavenged_log_gets_all_tombstones(topic: Topic) -> None:
+    await topic.configure(key_index=True)
+    values = [b"a0", None, b"a2", None, b"a4", b"a5"]
+    await topic.client.append_keyed(TOPIC, [(b"a", value) for value in values])
+    await topic.client.truncate_key(TOPIC, b"a", 5)
+    await topic.write((b"b", b"b0"))
+    await topic.configure(**AT_ONCE | {"cleanup": "scavenge"})
+    kept = (b"a", None), (b"a", None), (b"a", b"a5"), (b"b", b"b0")
+    await topic.until_stored(*kept)
+    await topic.cluster.move("n1", "n2", "n4")
+    await topic.until_stored(*kept, nodes="n4")
+    await topic.client.transfer_leadership(TOPIC, 0, "n4")
+    assert [each.version async for each in topic.client.read_key(TOPIC, b"a")] == [5]
+
+
+@pytest.mark.long
+@with_topic
 async def test_an_event_store_is_read_backwards_across_what_was_scavenged(topic: Topic) -> None:
     await topic.configure(key_index=True)
     store = topic.client.event_store(TOPIC)

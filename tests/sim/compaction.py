@@ -259,8 +259,7 @@ class CompactedTopic:
         log = replica.log
         found = uploaded + _records_in(log.batches(log.start_index), log.start_offset)
         offsets, wanted = ({each.offset for each in records} for records in (found, expected))
-        # The index also follows the truncations after the last record.
-        needed = {each.offset for each in self._expected(with_last_truncations=True)}
+        needed = {each.offset for each in self._expected(by_key=True)}
         if offsets != wanted:
             raise Violation(
                 f"{node.node_id} has the offsets {sorted(offsets)}, not {sorted(wanted)}"
@@ -277,27 +276,30 @@ class CompactedTopic:
             if indexed != [each.offset for each in of_key] or index.is_present(key) != is_present:
                 raise Violation(f"{node.node_id}: the index of {key!r} has {indexed} for {of_key}")
 
-    def _expected(self, *, with_last_truncations: bool = False) -> list[VersionedRecord]:
-        """The committed records that compaction keeps. Truncations after the last record count only
-        if they are asked for."""
+    def _expected(self, *, by_key: bool = False) -> list[VersionedRecord]:
+        """The records that remain by the committed state. ``by_key``: only those that a read by key
+        finds. It omits deleted tombstones, and also follows truncations after the last record."""
         history = self._history()
         state = history.compaction
         of_key: dict[bytes | None, list[VersionedRecord]] = {}
         for batch in history.committed:
             for record in _records_in([batch], self._first_offset()):
                 kept = of_key.setdefault(record.key, [])
-                if record.offset < state.compacted_to or (
-                    record.value is None and state.scavenged_to
-                ):
+                if record.offset < state.compacted_to:
                     kept.clear()
+                elif record.value is None and state.scavenged_to:
+                    kept[:] = [each for each in kept if each.value is None and not by_key]
                 if record.value is not None or record.offset >= state.tombstones_before:
                     kept.append(record)
             truncation = truncation_of(batch.body) if batch.header.kind is Kind.COMMAND else None
-            if truncation and (
-                with_last_truncations or batch.header.base_offset < state.scavenged_to
-            ):
+            if truncation and (by_key or batch.header.base_offset < state.scavenged_to):
                 kept = of_key.get(truncation.key, [])
-                kept[:] = [each for each in kept if each.offset >= truncation.before_offset]
+                kept[:] = [
+                    each
+                    for each in kept
+                    if each.offset >= truncation.before_offset
+                    or (each.value is None and not by_key)
+                ]
         return sorted((each for kept in of_key.values() for each in kept), key=lambda r: r.offset)
 
 

@@ -128,6 +128,29 @@ async def test_a_stream_is_erased_from_objects_that_are_older_than_the_setting()
         assert store.status() == (offset + 1, None, ())
 
 
+@pytest.mark.long
+@simulated
+async def test_tombstones_stay_in_the_objects_when_their_stream_is_deleted_or_truncated_again():
+    async with Store("abcd") as store:
+        await store.opened()
+        for _ in range(2):
+            await store.delete_stream("gone")
+            await store.add(2, "gone")
+        await store.broker.truncate_key("t", 0, b"gone", 15)
+        await store.add(40, "other")
+        await asyncio.sleep(3)
+        assert store.replica().log.start_offset > 96
+        await store.alter(**SCAVENGE)
+        await asyncio.sleep(ROUND_S)
+        await store.propose(assign_replicas={"group": store.group("t"), "wanted": [*"abd"]})
+        await asyncio.sleep(5)
+        for node in "ad":
+            await store.lead("t", node)
+            records = [each for each in await store.read(0, node) if each.key == b"gone"]
+            assert [each.value is None for each in records] == [True, True, False]
+            assert await store.versions("gone", node) == [15]
+
+
 @pytest.mark.slow
 @simulated
 async def test_a_new_replica_builds_the_same_index_from_the_rewritten_objects():

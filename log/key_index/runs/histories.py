@@ -5,7 +5,8 @@
 
 Both offsets of pair 0 also apply to the older layers, which is how those lose entries without being
 written. Compaction has removed the records before the first. Those before the second are deleted,
-but a search still finds them, as a scan of the log does.
+but a search still finds them, as a scan of the log does. Scavenging keeps tombstones, so the entry
+of a tombstone stays hidden until a purge finds its own offset among the removed ones.
 
 The versions of visible entries increase. Version 0 hides all earlier entries: the key has begun
 again. Another version replaces those that are not lower, which this replica has counted in another
@@ -13,7 +14,7 @@ way than the leader.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from struct import Struct
 from typing import Final
@@ -127,18 +128,24 @@ def joined(oldest_first: Sequence[Value]) -> bytes | Pieces:
         last_version, _ = _PAIR.unpack_from(value, -_PAIR.size)
     else:
         return b"".join(pieces)
-    return _encoded(*_remaining(oldest_first, 0))
+    return _encoded(*_remaining(oldest_first, 0, lambda _: False))
 
 
-def purged(oldest_first: Sequence[Value], start_offset: int) -> bytes | Pieces:
-    """As :func:`joined` if there is no older layer, without the entries before ``start_offset``."""
-    limits, parts = _remaining(oldest_first, start_offset)
+def purged(
+    oldest_first: Sequence[Value], start_offset: int, is_removed: Callable[[int], bool]
+) -> bytes | Pieces:
+    """As :func:`joined` if there is no older layer, without the entries before ``start_offset``,
+    and without the tombstones that compaction has removed."""
+    limits, parts = _remaining(oldest_first, start_offset, is_removed)
     return _encoded(limits, parts) if parts else b""
 
 
-def _remaining(oldest_first: Sequence[Value], removed_before: int) -> tuple[bytes, list[_Part]]:
+def _remaining(
+    oldest_first: Sequence[Value], start_offset: int, is_removed: Callable[[int], bool]
+) -> tuple[bytes, list[_Part]]:
     parts: list[_Part] = []
-    visible_from, stop_version = removed_before, _NO_VERSION
+    removed_before = visible_from = start_offset
+    stop_version = _NO_VERSION
     for value in reversed(oldest_first):
         numbers = numbers_of(value)
         removed_before = max(removed_before, numbers[0])
@@ -147,11 +154,28 @@ def _remaining(oldest_first: Sequence[Value], removed_before: int) -> tuple[byte
         end = _at_version(numbers, first, stop_version)
         if begin < end:
             parts.append((numbers, begin, end))
+        if begin > 1:
+            passed = range(_at_offset(numbers, start_offset), begin)
+            parts += reversed(_tombstones_in(numbers, passed, is_removed))
         if first < end:
             stop_version = numbers[2 * first]
             if not stop_version:
                 visible_from = numbers[2 * first + 1] >> 1
     return _PAIR.pack(removed_before, visible_from), parts[::-1]
+
+
+def _tombstones_in(
+    numbers: Numbers, pairs: range, is_removed: Callable[[int], bool]
+) -> list[_Part]:
+    """Those of ``pairs`` that are tombstones, and still in the log."""
+    if not pairs:
+        return []
+    places = numbers[2 * pairs.start + 1 : 2 * pairs.stop : 2]
+    return [
+        (numbers, pair, pair + 1)
+        for pair, place in zip(pairs, places, strict=True)
+        if place & 1 and not is_removed(place >> 1)
+    ]
 
 
 def _encoded(limits: bytes, parts: Sequence[_Part]) -> Pieces:

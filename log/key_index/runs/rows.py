@@ -153,7 +153,7 @@ def purge(
     """As :func:`join` for all layers through ``state``, without what has become useless."""
     kind = name[:1]
     if kind == KEY:
-        return histories.purged(oldest_first, state.start_offset)
+        return histories.purged(oldest_first, state.start_offset, removed.__contains__)
     if kind == LABEL:
         return _kept_offsets(oldest_first, state.start_offset, removed)
     value = cast("bytes", oldest_first[-1])

@@ -153,7 +153,8 @@ class RunKeyStore:
 
     def forget_compacted(self, removals: Removals) -> None:
         removed = RemovedOffsets()
-        for offset in chain(removals.offsets, (offset for _, offset in removals.record_ids)):
+        of_ids = (offset for _, offset in removals.record_ids)
+        for offset in chain(removals.offsets, removals.last_offsets.values(), of_ids):
             removed.add(offset)
         new = removed.rows()
         for key, offset in removals.last_offsets.items():

@@ -100,7 +100,9 @@ class Deletions:
         # With these three offsets at 0, the filter removes neither tombstones nor records before
         # the start of the log. Only the map of keys decides.
         none = Offset(0)
-        rules = FilterRules(self._keys, NewestBatches(0), none, none, none, _KEEPS_COMMANDS)
+        rules = FilterRules(
+            self._keys, NewestBatches(0), none, none, none, _KEEPS_COMMANDS, keeps_history=True
+        )
         remaining = []
         dropped = 0
         for batch in batches:

@@ -229,8 +229,8 @@ class PartitionErasure:
     async def _forget_erased(self, partition: OpenPartition) -> None:
         """Let the key index forget the deletions that are carried out.
 
-        That waits until the rounds have caught up. Until then, compaction may have removed a
-        tombstone before a round saw it, and a later tombstone replaces it.
+        That waits until the rounds have caught up. Until then, a release before 0.8 may have
+        removed a tombstone before a round saw it, and a later tombstone replaces it.
 
         A *hole* is a range of offsets in which the key index cannot tell which records were
         deleted. Only the leader forgets holes too, because only it knows that no later compaction
@@ -360,9 +360,9 @@ class _Leader:
     async def _read_deletions(self, deletions: Deletions) -> None:
         """Step 1: collect the deletions up to ``scavenged_to``.
 
-        That goal may move meanwhile, and this follows it, because compaction up to there may remove
-        a tombstone of this round in favor of a later one. If ``deletions`` has no memory for
-        further keys, this stops early, and the next round reads the rest.
+        That goal may move meanwhile, and this follows it, because a release before 0.8 may have
+        removed a tombstone of this round in favor of a later one. If ``deletions`` has no memory
+        for further keys, this stops early, and the next round reads the rest.
         """
         while deletions.next_offset < self._scavenged_to and not deletions.is_full:
             async with self._context.slot:

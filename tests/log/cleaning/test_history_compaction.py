@@ -55,6 +55,7 @@ def test_only_deleted_records_are_removed() -> None:
 def test_compaction_changes_no_read_by_key(seed: int) -> None:
     rng = Random(seed)
     kept: dict[bytes, list[int]] = {key: [] for key in KEYS}
+    tombstones: dict[bytes, list[int]] = {key: [] for key in KEYS}
     next_versions = dict.fromkeys(KEYS, 0)
     disk, store = MemoryDisk(), MemoryKeyStore()
     log = opened(disk, store, rng.choice([4096, 1 << 20]))
@@ -69,6 +70,8 @@ def test_compaction_changes_no_read_by_key(seed: int) -> None:
             is_tombstone = rng.random() < 0.05
             log.append_keyed([(key, None if is_tombstone else b"x" * rng.randint(1, 90))])
             kept[key] = [*([] if is_tombstone else kept[key]), next_versions[key]]
+            if is_tombstone:
+                tombstones[key].append(next_versions[key])
             next_versions[key] += 1
         assert log.housekeep().errors == ()
         if rng.random() < 0.3:
@@ -86,7 +89,8 @@ def test_compaction_changes_no_read_by_key(seed: int) -> None:
     found: dict[bytes, list[int]] = {key: [] for key in (*KEYS, b"end")}
     for record in log.read_versioned():
         found[record.key or b""].append(record.version)
-    assert {key: found[key] for key in KEYS} == kept
+    for key in KEYS:
+        assert found[key] == sorted({*kept[key], *tombstones[key]})
     log.close()
 
 

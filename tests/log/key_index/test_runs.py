@@ -85,6 +85,7 @@ class Writer:
         self.rng = Random(seed)
         self.model = MemoryKeyStore()
         self.records = {}
+        self.tombstones = set()
         self.start = self.end = self.batch = 0
         self.counts = seed % 4 == 0
 
@@ -98,7 +99,9 @@ class Writer:
                 version = rng.randint(0, version) if self.counts else 0
                 changes.counted_end = self.end if version else changes.counted_end
             versions[key] = version
-            changes.add(key, Entry(version, self.end, rng.random() < 0.02))
+            if rng.random() < 0.02:
+                self.tombstones.add(self.end)
+            changes.add(key, Entry(version, self.end, self.end in self.tombstones))
             changes.record_ids.append((self.end.to_bytes(2), self.end))
             changes.labels.setdefault(label, []).append(self.end)
             self.records[self.end] = key, label
@@ -112,6 +115,8 @@ class Writer:
     def compact(self, store):
         key, end = self.rng.choice(KEYS), self.rng.randint(0, self.end)
         offsets = [at for at, (each, _) in self.records.items() if each == key and at < end]
+        if end % 2:  # as scavenging does
+            offsets = [at for at in offsets if at not in self.tombstones]
         if offsets:
             ids = [(offset.to_bytes(2), offset) for offset in offsets]
             for each in (store, self.model):
@@ -322,6 +327,20 @@ def test_the_keys_and_ids_of_removed_records_leave_the_files_within_an_hour():
     settle(store, 3600)
     assert key not in stored_bytes(disk)
     assert record_id not in stored_bytes(disk)
+
+
+def test_a_purge_keeps_the_tombstones_that_scavenging_has_kept_and_no_other_entry():
+    store = opened(new_disk())
+    changes = Changes()
+    for offset in range(7):
+        changes.add(b"a", Entry(offset, offset, offset in (1, 3)))
+    store.write(changes, Covered(1, b"id"))
+    store.flush()
+    for hours, removed, found in ((0, [0, 2, 4, 5], [1, 3, 6]), (1, [1], [3, 6])):
+        store.forget_compacted(Removals({b"a": removed[-1]}, [], removed))
+        settle(store, 3600 * hours)
+        assert store.with_prefix(b"a", range(7), 9, reverse=False).offsets == found
+        assert store.entries(b"a", 0, 0, 9, reverse=False) == [Entry(6, 6, False)]
 
 
 def test_rows_stay_in_memory_up_to_a_limit_while_the_disk_is_full(monkeypatch):
