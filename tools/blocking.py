@@ -120,6 +120,7 @@ TRANSLATED: Final = (
         "client.events.topic_store.AsyncTopicEventStore",
     ),
     Twin("eventstore.store.EventStore", "eventstore.aio.AsyncEventStore"),
+    Twin("log.key_index.key_reads.KeyReads", "log.key_index.key_reads.AsyncKeyReads"),
     Twin("projections.runner.ProjectionRunner", "projections.aio.AsyncProjectionRunner"),
 )
 DOCSTRINGS_ONLY: Final = (
@@ -169,7 +170,6 @@ HANDLES: Final = {"Election", "Lock", "SyncGroup", "SyncProducer", "SyncQueue", 
 DIRECT: Final = {
     "Client": ("read_key",),
     "Table": ("get", "get_many", "list", "put", "delete"),
-    "TopicLog": ("append_keyed", "read_key", "version_at", "newest"),
 }
 """Methods that begin in the calling thread. They follow the rules of runtime/calling_thread.py."""
 

@@ -2,7 +2,7 @@
 
 A log answers one :class:`KeyRead` with one :class:`RecordPage`, which is of one moment itself.
 Between two pages, the key can get new records, and lose its oldest ones. :class:`KeyCursor` plans
-the reads, for embedded logs and for clients::
+the reads, for embedded logs and for clients, and ``key_reads.py`` makes them::
 
     cursor = KeyCursor(key)
     while cursor.next is not None:
@@ -10,8 +10,12 @@ the reads, for embedded logs and for clients::
 
 The first page names the newest record of the key, and the cursor ends there. Every deletion removes
 the oldest records first. So if the versions of the pages are consecutive, they are the records that
-the key had at the first page. Otherwise the cursor asks for the last record that it has returned.
-If that is gone, a deletion has overtaken the reader. If not, a repair has lost the missing ones.
+the key had at the first page. Otherwise the cursor *holds* the page, and asks for a record before
+the gap. If that is gone, a deletion has overtaken the reader. If not, a repair has lost the missing
+ones.
+
+A node before release 0.8 does not name the newest record. The cursor then holds the first page,
+asks for the newest record, and checks that the first one is still there.
 """
 
 from collections.abc import Sequence
@@ -22,8 +26,13 @@ from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.types import MAX_VERSION, PAGE_BYTES
 
 MAX_PAGE_RECORDS: Final = 1000
+FIRST_PAGE_RECORDS: Final = 100
+"""For a read that the program may not finish."""
 _MAX_GROWTH: Final = 4
 """Pages grow in steps, because the next records may be far larger."""
+_END_ATTEMPTS: Final = 3
+"""A writer that truncates after each append could keep the cursor from ever learning the end. It
+then reads without one, and checks each page."""
 
 
 class KeyRead(NamedTuple):
@@ -65,6 +74,17 @@ class Overtaken(Exception):
         self.last_offset = last_offset
 
 
+class _Held(NamedTuple):
+    """A page that is valid only if the key still has the record ``witness``."""
+
+    read: KeyRead
+    page: RecordPage
+    witness: EncodedRecord
+
+    def probe(self) -> KeyRead:
+        return self.read._replace(version=_version_of(self.witness), max_records=1)
+
+
 class KeyCursor:
     """The state of one read of a key. It does no input or output.
 
@@ -72,7 +92,7 @@ class KeyCursor:
         next: the read whose result :meth:`take` needs. None: there are no more records.
     """
 
-    __slots__ = ("_end_offset", "_is_whole", "_last", "_left", "_suspect", "next")
+    __slots__ = ("_end_attempts", "_end_offset", "_held", "_is_whole", "_last", "next")
 
     def __init__(
         self,
@@ -80,8 +100,7 @@ class KeyCursor:
         version: int | None = None,
         *,
         reverse: bool = False,
-        first_count: int = MAX_PAGE_RECORDS,
-        limit: int | None = None,
+        first_count: int = FIRST_PAGE_RECORDS,
         min_offset: int = 0,
         is_whole: bool = True,
     ) -> None:
@@ -89,38 +108,48 @@ class KeyCursor:
         Args:
             version: the first one. None: the oldest, or with ``reverse`` the newest.
             first_count: the most records in the first page.
-            limit: the most records in all pages.
             is_whole: with False, or with ``reverse``, the read omits the records that are deleted
-                meanwhile. It then also has those that are appended meanwhile.
+                meanwhile. A forward read then also has those that are appended meanwhile.
         """
         if version is None:
             version = MAX_VERSION if reverse else 0
-        self._left = MAX_VERSION if limit is None else limit
-        count = min(first_count, self._left)
-        self.next = KeyRead(key, version, reverse, count, min_offset) if count else None
+        self.next: KeyRead | None = KeyRead(key, version, reverse, first_count, min_offset)
         self._is_whole = is_whole and not reverse
         self._end_offset = 0
+        self._end_attempts = _END_ATTEMPTS
         self._last: EncodedRecord | None = None
-        self._suspect: tuple[KeyRead, RecordPage] | None = None
-        """A read whose page may not follow ``_last``. ``next`` then asks for that record."""
+        self._held: _Held | None = None
+
+    def limit_page(self, count: int) -> None:
+        """Let the next page have at most ``count`` records."""
+        if self.next is not None and count < self.next.max_records:
+            self.next = self.next._replace(max_records=count)
 
     def take(self, page: RecordPage) -> Sequence[EncodedRecord]:
         """The records that follow the earlier ones, given the result of ``next``. There may be none
         although the read continues. Raises Overtaken."""
-        read, last = self.next, self._last
+        read = self.next
         if read is None:
             return ()
-        if last is None:
-            self._end_offset = page.end_offset
-        elif self._suspect is not None:
-            if not page.records or _offset_of(page.records[0]) != _offset_of(last):
-                raise Overtaken(_offset_of(last))
-            (read, page), self._suspect = self._suspect, None
-        elif self._is_whole and not self._follows(read, page):
-            self._suspect = read, page
-            self.next = read._replace(version=_version_of(last), max_records=1)
-            return ()
-        return self._advance(read, page)
+        if self._held is not None:
+            return self._release(self._held, read, page)
+        if not self._is_whole:
+            return self._advance(read, page)
+        witness = self._last
+        if witness is None:
+            if not page.records:
+                return self._advance(read, page)
+            witness, self._end_offset = page.records[0], page.end_offset
+            if page.has_more and not page.end_offset and self._end_attempts:
+                self._end_attempts -= 1
+                self._held = _Held(read, page, witness)
+                self.next = KeyRead(read.key, MAX_VERSION, reverse=True, max_records=1)
+                return ()
+        if is_consecutive(page.records) and (self._last is None or self._follows(read, page)):
+            return self._advance(read, page)
+        self._held = _Held(read, page, witness)
+        self.next = self._held.probe()
+        return ()
 
     def _follows(self, read: KeyRead, page: RecordPage) -> bool:
         """A key whose records are all gone begins at version 0 again, so the offset counts too."""
@@ -129,22 +158,43 @@ class KeyCursor:
         first = page.records[0]
         return _version_of(first) == read.version and _offset_of(first) < self._end_offset
 
+    def _release(self, held: _Held, read: KeyRead, answer: RecordPage) -> Sequence[EncodedRecord]:
+        """Continue with the ``answer`` to a question about the held page."""
+        offset = _offset_of(answer.records[0]) if answer.records else -1
+        if read.reverse:
+            self._end_offset = offset + 1
+            self.next = held.probe()
+            return ()
+        self._held = None
+        if offset == _offset_of(held.witness):
+            return self._advance(held.read, held.page)
+        if self._last is not None:
+            raise Overtaken(_offset_of(self._last))
+        self.next = held.read  # nothing was returned yet, so the read begins again
+        return ()
+
     def _advance(self, read: KeyRead, page: RecordPage) -> Sequence[EncodedRecord]:
-        records, end_offset = page.records, self._end_offset
+        records, end_offset, last = page.records, self._end_offset, self._last
         self.next = None
         if not records:
             return records
-        if self._is_whole and 0 < end_offset <= _offset_of(records[-1]) + 1:
+        if read.reverse and last is not None and _offset_of(records[0]) > _offset_of(last):
+            return ()  # the key has begun at version 0 again
+        if 0 < end_offset <= _offset_of(records[-1]) + 1:
             return [record for record in records if _offset_of(record) < end_offset]
-        self._left -= len(records)
-        if page.has_more and self._left > 0:
+        if page.has_more:
             self._last = records[-1]
             version = _version_of(self._last) + (-1 if read.reverse else 1)
             size_bytes = sum([len(encoded) for encoded, _, _, _ in records])
             count = min(fitting_count(len(records), size_bytes), _MAX_GROWTH * read.max_records)
             if version >= 0:
-                self.next = read._replace(version=version, max_records=min(count, self._left))
+                self.next = read._replace(version=version, max_records=count)
         return records
+
+
+def is_consecutive(records: Sequence[EncodedRecord]) -> bool:
+    """Whether no version is missing in a page."""
+    return not records or abs(_version_of(records[-1]) - _version_of(records[0])) < len(records)
 
 
 def fitting_count(count: int, size_bytes: int) -> int:

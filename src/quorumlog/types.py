@@ -417,21 +417,6 @@ class VersionedRecord(NamedTuple, Generic[V_co]):
         return reduced_record(self, self.headers)
 
 
-class KeyStart(NamedTuple):
-    """The oldest record that a key has. If it is a tombstone, it has deleted the earlier ones."""
-
-    version: int
-    offset: int
-    is_tombstone: bool
-
-
-class KeyTail(NamedTuple):
-    """The newest records of a key, oldest first. ``is_whole``: it has no others."""
-
-    records: list[VersionedRecord]
-    is_whole: bool
-
-
 RecordLike = RecordData | Buffer | tuple[Buffer | str | None, Buffer | None]
 """A record to write: a ``RecordData``, a value, or ``(key, value)``. Use it to annotate the items
 for ``send_many`` or ``append_batch``."""

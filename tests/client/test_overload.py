@@ -122,7 +122,7 @@ async def test_a_slow_answer_causes_no_retry(cluster, client, core):
 async def test_loads_with_timeouts_of_their_own_keep_most_of_the_best_rate(
     cluster, client, core, monkeypatch
 ):
-    monkeypatch.setattr("quorumlog.client.keyed.MAX_GROUPED_READS", 4)
+    monkeypatch.setattr("quorumlog.client.keyed_reads.MAX_GROUPED_READS", 4)
     store = client.event_store("e")
     await store.append("s", NewEvent(1, "E"))
     core.cost_s, tasks = 0.1, []

@@ -8,6 +8,7 @@ import pytest
 from quorumlog.access.call_rules import rule_of
 from quorumlog.api.log_service import LogService
 from quorumlog.errors import InvalidArgument, UnknownTopic
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import LOSS_STEP
 from sim.key_stores import SimKeyStores
@@ -127,7 +128,8 @@ def test_the_refusal_of_one_event_store_does_not_fail_the_reads_of_others(refuse
             await log._open()
         for step in range(1001):
             logs[refused]._seen.add(step * LOSS_STEP)
-        found = await asyncio.gather(*(log.newest(KEYS[0]) for log in logs), return_exceptions=True)
+        reads = [AsyncKeyReads(log._read_page).newest(KEYS[0]) for log in logs]
+        found = await asyncio.gather(*reads, return_exceptions=True)
         assert sizes[:2] == [1, 3]
         assert isinstance(found.pop(refused), InvalidArgument)
         assert [each.version for each in found] == [3] * 3
@@ -149,7 +151,7 @@ def test_a_call_with_too_many_reads_is_refused():
         requests = [pb.ReadKeyRequest(key=b"a")] * 64
         request = pb.ReadKeyRequest(topic=TOPIC, more=requests)
         with pytest.raises(InvalidArgument, match="64 reads, not 65"):
-            await client._keyed_calls._call("ReadKey", request, pb.ReadKeyResponse, 0, 0)
+            await client._keyed_calls.reads._send((TOPIC, 0, 0), request)
 
     run(test)
 

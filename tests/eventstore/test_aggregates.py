@@ -129,7 +129,7 @@ def test_an_unknown_outcome_is_not_decided_again(monkeypatch):
 
 def test_a_failed_read_after_the_append_does_not_fail_the_command(monkeypatch):
     def decide(_):
-        monkeypatch.setattr(store._log, "read_key", None)
+        monkeypatch.setattr(store._reads, "_read_page", None)
         return Moved(3)
 
     with quorumlog.open_event_store(None, types=types) as store:

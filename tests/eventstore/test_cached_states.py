@@ -10,7 +10,8 @@ import pytest
 
 import quorumlog
 from examples.local_cluster import free_address
-from quorumlog.client.keyed import KeyedCalls
+from quorumlog.client.keyed_appends import AppendCalls
+from quorumlog.client.keyed_reads import ReadCalls
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.eventstore import EventStore, NewEvent, SqliteSubjectKeys
 
@@ -65,8 +66,8 @@ def requests(monkeypatch):
 
         return send
 
-    for name in ("append", "read"):
-        monkeypatch.setattr(KeyedCalls, name, noting(name, getattr(KeyedCalls, name)))
+    monkeypatch.setattr(AppendCalls, "encode", noting("append", AppendCalls.encode))
+    monkeypatch.setattr(ReadCalls, "read", noting("read", ReadCalls.read))
 
     def take():
         taken, sent[:] = sent[:], []
@@ -108,20 +109,22 @@ def test_a_command_checks_both_ends_of_a_cached_stream(stores, requests):
 
 def test_a_node_checks_the_cached_states_of_releases_0_4_and_0_5(stores, monkeypatch):
     def append(*span):
-        async def send_span(calls, request, *arguments):
+        async def send_span(calls, topic, partition, method, request, *arguments, **named):
             if span:
                 sent = request.conditions[0].span
                 sent.first_offset, sent.last_offset, sent.incarnation = span
-            responses.append(await send(calls, request, *arguments))
-            return responses[-1]
+            response = await send(calls, topic, partition, method, request, *arguments, **named)
+            responses.append(response)
+            return response
 
-        monkeypatch.setattr(KeyedCalls, "_send", send_span)
+        monkeypatch.setattr(LeaderCalls, "call", send_span)
         return stores[0].append("a", NewEvent(0, "t"), expected=99 if span else None)
 
-    send, responses = KeyedCalls._send, []
+    send, responses = LeaderCalls.call, []
     append()
     run = responses[0].incarnation
     assert append(0, 0, run).position == 1
+    monkeypatch.undo()
     stores[0].truncate("a", 1)
     for outdated in ((0, 1, run), (1, 0, run), (1, 1, run ^ 1)):
         with pytest.raises(quorumlog.WrongExpectedVersion):
@@ -296,15 +299,15 @@ def test_a_command_that_was_sent_twice_is_no_failure_if_the_next_read_fails(
     async def append_twice(*arguments, **options):
         """As after a lost response."""
         await append(*arguments, **options)
-        monkeypatch.setattr(KeyedCalls, "read", fail)
+        monkeypatch.setattr(ReadCalls, "read", fail)
         return await append(*arguments, **options)
 
     async def fail(*arguments, **options):
         raise quorumlog.Unavailable("no node answers")
 
-    histories, append = histories_of(stores[0]), KeyedCalls.append
+    histories, append = histories_of(stores[0]), AppendCalls.send
     histories.execute("a", History.count)
-    monkeypatch.setattr(KeyedCalls, "append", append_twice)
+    monkeypatch.setattr(AppendCalls, "send", append_twice)
     if command_id is None:
         done = histories.execute("a", History.count)
     else:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog import Reject
-from quorumlog.client.keyed import KeyedCalls
+from quorumlog.client.keyed_reads import ReadCalls
 from quorumlog.eventstore import STREAM_DELETED, NewEvent
 from support.coordinators import on_nodes
 from support.group_members import records_of
@@ -69,7 +69,7 @@ async def test_only_the_events_that_nobody_has_deleted_return(cluster, client, k
 
 @on_nodes(1)
 async def test_a_deletion_does_not_overtake_the_check_of_an_event(cluster, client, monkeypatch):
-    store, read = client.event_store("s"), KeyedCalls.read
+    store, read = client.event_store("s"), ReadCalls.read
     await store.append("a", NewEvent({}, "e"))
     await work(store, "group_consumer", fails=True)
     await client.group("g").redrive("s")
@@ -81,5 +81,5 @@ async def test_a_deletion_does_not_overtake_the_check_of_an_event(cluster, clien
         await asyncio.sleep(1)
         return page
 
-    monkeypatch.setattr(KeyedCalls, "read", read_and_delete)
+    monkeypatch.setattr(ReadCalls, "read", read_and_delete)
     assert await work(store, "group_consumer") == [("a", 1, STREAM_DELETED)]

@@ -233,7 +233,7 @@ def test_values_that_cannot_be_stored_are_refused(store: Any) -> None:
     with pytest.raises(InvalidArgument, match="number from 0"):
         store.append("a", event(1), expected=-1)
     with pytest.raises(InvalidArgument, match="correlation_id"):
-        store.append("a", event(1, correlation_id=UUID(int=1)))
+        store.append("a", event(1, correlation_id=1))
     for wrong in (event(1, id="7"), event(1, metadata=["a"])):
         with pytest.raises(InvalidArgument, match="must be a"):
             store.append("a", wrong)

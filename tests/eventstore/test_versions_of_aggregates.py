@@ -7,9 +7,9 @@ import pytest
 
 import quorumlog
 from quorumlog import ABSENT, PRESENT, WrongExpectedVersion
-from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.eventstore import AsyncEventStore, NewEvent
 from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
 
 DAY = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -78,18 +78,18 @@ def test_the_time_of_the_append_counts(store):
 
 
 async def test_an_append_to_a_topic_during_the_load_is_not_in_the_past(monkeypatch):
-    newest = AsyncTopicLog.newest
+    newest = AsyncKeyReads.newest
 
-    async def overtaken(log, key):
+    async def overtaken(reads, key):
         monkeypatch.undo()
         await store.append("a", NewEvent(1, "added"))
-        return await newest(log, key)
+        return await newest(reads, key)
 
     async with quorumlog.connect_async("memory:") as client:
         store = client.event_store("events")
         await store.append("a", NewEvent(0, "added"))
         [first] = (await store.load("a")).events
-        monkeypatch.setattr(AsyncTopicLog, "newest", overtaken)
+        monkeypatch.setattr(AsyncKeyReads, "newest", overtaken)
         assert (await lists_of(store).load("a", as_of=first.time)).state == [0]
 
 

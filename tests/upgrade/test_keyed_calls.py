@@ -114,7 +114,7 @@ async def test_concurrent_loads_share_calls_only_while_the_node_can(tmp_path, ol
                 await store.append_batch(events)
                 loaded = await asyncio.gather(*(store.load(name) for name, _ in events))
                 assert [event.data for each in loaded for event in each] == [*range(40)]
-                assert bool(client._keyed_calls._older_leaders) == (release is not None)
+                assert bool(client._keyed_calls.reads._older_leaders) == (release is not None)
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from quorumlog.eventstore.translation import events_of, is_event, stream_key, ti
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.types import VersionedRecord
+from quorumlog.types import ABSENT, VersionedRecord
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -59,8 +59,7 @@ class TopicSource:
             return read()  # other producers can store headers that an event store refuses
 
     async def read(self, name: str, start: _Start, reverse: bool) -> AsyncIterator[Event]:
-        newest = await self._log.newest(stream_key(name))
-        if newest is None or newest.value is None:
+        if await self._store.version(name) is ABSENT:
             raise NotFound(f"topic {self._topic!r} has no stream {name!r}")
         async for event in self._store.read(name, start, reverse=reverse):
             yield event

@@ -390,7 +390,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        receipt = await self._keyed_calls.append(
+        return await self._keyed_calls.append(
             topic,
             records,
             cast(ExpectedVersions, expected or {}),
@@ -400,7 +400,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             topic_id,
             checkpoint,
         )
-        return receipt.appended
 
     async def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
@@ -435,16 +434,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         ``read_key`` also returns the earlier ones. If you only ever need the present values of
         keys, prefer a ``table``.
         """
-        page = await self._keyed_calls.read(
-            topic,
-            as_bytes("key", key),
-            version=None,
-            reverse=True,
-            max_records=1,
-            min_offset=0,
-            topic_id=topic_id,
-        )
-        return page.records[0] if page.encoded else None
+        return await self._keyed_calls.reads_of(topic, topic_id).newest(as_bytes("key", key))
 
     def read_key(
         self,

@@ -10,7 +10,7 @@ no effect (``protocol/doubt.py``). This module sets them for requests that it ha
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from itertools import count
@@ -19,7 +19,7 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import AddressedConnector, MessageT, Peeked, PeekKey, Stream
+from quorumlog.client.transport import AddressedConnector, MessageT, PeekKey, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
@@ -38,7 +38,8 @@ from quorumlog.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from quorumlog.client.direct_calls import DirectSocket, Outcome
-    from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
+    from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.protocol.topic_id import TopicId
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
 """New calls are refused beyond this, so that a node that hangs cannot fill the client's memory."""
@@ -239,9 +240,13 @@ class LocalConnector(AddressedConnector):
             raise outcome
         return response_type.FromString(outcome)
 
-    def peek_key(self, request: "ReadKeyRequest") -> Peeked | None:
+    def peek_key(
+        self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
+    ) -> "RecordPage | None":
         link = self._link
-        return None if link is None or link.peek_key is None else link.peek_key(request)
+        if link is None or link.peek_key is None:
+            return None
+        return link.peek_key(topic, partition, topic_id, read, seen)
 
     def _call_directly(self, call: int, payload: bytes, timeout_s: float) -> "Outcome":
         link = self._link

@@ -37,7 +37,7 @@ class PagedCalls:
         self.delete_topic = client._delete_topic
         self.wait_at = self._fetches.wait_at
         self.keys = client._keyed_calls.key_page
-        self.records_of_key = client._keyed_calls.read
+        self.key_reads = client._keyed_calls.reads_of
 
     async def identify(self, topic: str, topic_id: TopicId) -> TopicLayout:
         """Return the id and the number of partitions of ``topic``, as the cluster has them now.

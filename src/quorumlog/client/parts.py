@@ -102,9 +102,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     def _keyed_calls(self) -> "KeyedCalls":
         from quorumlog.client.keyed import KeyedCalls
 
-        return KeyedCalls(
-            self._leader_calls, self._routes, self._request_timeout_s, self._nodes.peek_key
-        )
+        return KeyedCalls(self._leader_calls, self._routes, self._request_timeout_s)
 
     @part
     def _conditional(self) -> "ConditionalAppends":

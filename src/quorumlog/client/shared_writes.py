@@ -37,15 +37,17 @@ class SharedWrites(Generic[K, Q, R]):
         self._in_flight: dict[int, asyncio.Event] = {}
         """By the ``id`` of a doubt: the end of the shared call that has its write."""
 
+    def is_alone(self, doubt: Doubt) -> bool:
+        """Whether the caller can send its write itself. That is so for a synchronous call that has
+        begun outside of the event loop (``runtime/calling_thread.py``), unless it has to wait for
+        an earlier call."""
+        return not (is_in_loop() or doubt.exists or self._in_flight)
+
     async def send(self, target: K, request: Q, doubt: Doubt, size_bytes: int | None) -> R:
         """Send a write. Without ``size_bytes``, it shares no call."""
-        # A blocking client may begin this coroutine in the program's thread, outside of the event
-        # loop (`runtime/calling_thread.py`). Such a call is alone. To wait for other calls, the
-        # coroutine must move to the loop with `enter_loop`.
-        if not is_in_loop():
-            if not (doubt.exists or self._in_flight):
-                return await self._groups.send_alone(target, (request, doubt))
-            await enter_loop()
+        if self.is_alone(doubt):
+            return await self._groups.send_alone(target, (request, doubt))
+        await enter_loop()
         done = self._in_flight.get(id(doubt)) if self._in_flight else None
         if done is not None:
             # The task that has sent this write before was cancelled, but its call continues.

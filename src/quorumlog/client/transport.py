@@ -15,17 +15,16 @@ from google.protobuf.message import Message
 
 if TYPE_CHECKING:
     from quorumlog.client.known_store import KnownStore
-    from quorumlog.log.key_index.reading import EncodedRecord
-    from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
+    from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.protocol.topic_id import TopicId
     from quorumlog.runtime.loop_thread import LoopThread
     from quorumlog.runtime.system import PathArgument
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
 
-Peeked = tuple[Sequence["EncodedRecord"], bool]
-"""The records of a ``ReadKeyResponse``, and its ``has_more``."""
-PeekKey = Callable[["ReadKeyRequest"], Peeked | None]
+PeekKey = Callable[[str, int, "TopicId", "KeyRead", Sequence[int]], "RecordPage | None"]
+"""As :meth:`AddressedConnector.peek_key`."""
 
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
 TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
@@ -166,9 +165,11 @@ class AddressedConnector:
     back_up: "BackUp | None" = None
     """Implements ``client.backup``. That needs the code of a node, which no client imports."""
 
-    def peek_key(self, request: "ReadKeyRequest") -> Peeked | None:
-        """Answer ``request`` in the calling thread, from the memory of a node in this process.
-        None: it has to be sent."""
+    def peek_key(
+        self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
+    ) -> "RecordPage | None":
+        """Answer ``read`` in the calling thread, from the memory of a node in this process. None:
+        it has to be sent. Raises HistoryLost if one of the offsets ``seen`` is lost."""
         return None
 
     def release(self) -> None:

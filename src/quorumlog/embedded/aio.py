@@ -71,8 +71,6 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
-    KeyStart,
-    KeyTail,
     Offset,
     Receipt,
     Record,
@@ -88,7 +86,7 @@ if TYPE_CHECKING:
     from quorumlog.embedded.aio_record_reader import AsyncRecordReader
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
-    from quorumlog.log.key_index.reading import EncodedRecord
+    from quorumlog.log.key_index.paging import KeyRead, RecordPage
 
 T = TypeVar("T")
 _Read = Callable[[int | str | None], AsyncIterator[Any]]
@@ -296,14 +294,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         done = await self._append(body, count, None, conditions)
         return Receipt(done.appended, records, done.timestamp_ms)
 
-    async def _oldest(self, key: bytes) -> KeyStart | None:
-        return await self._run_read(partial(self._log._oldest, key))
-
-    async def _all_records(self, key: bytes) -> "list[EncodedRecord]":
-        return await self._run_read(partial(self._log._all_records, key))
-
-    async def _tail(self, key: bytes, count: int) -> KeyTail:
-        return await self._run_read(partial(self._log._tail, key, count))
+    async def _read_page(self, read: "KeyRead") -> "RecordPage":
+        return await self._run_read(partial(self._log._read_page, read))
 
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""

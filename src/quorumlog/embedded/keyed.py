@@ -26,7 +26,6 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, starmap
 from threading import Lock, get_ident, main_thread
 from time import monotonic
 from typing import Final, TypeVar
@@ -36,6 +35,7 @@ from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (
     Closed,
     ConditionFailed,
+    Corrupt,
     OffsetOutOfRange,
     QuorumlogError,
     RecordIdReused,
@@ -47,11 +47,8 @@ from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS, KeyRead, RecordPage
 from quorumlog.log.key_index.reading import (
-    EncodedRecord,
     PageReader,
-    decoded,
     earlier_versions,
-    read_entries,
 )
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, Found, KeyStore
@@ -60,12 +57,9 @@ from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import (
-    MAX_VERSION,
     Appended,
     ExpectedVersions,
-    KeyStart,
     Offset,
-    VersionedRecord,
 )
 
 T = TypeVar("T")
@@ -87,9 +81,7 @@ _POSITION_STEPS: Final = 16
 _LAST_POSITION_STEPS: Final = 4
 """Those at the close, for the newest records. A short program may never give the thread time."""
 
-_FIRST_PAGE: Final = 32
 _MAX_PAGE: Final = 512
-"""Each page of entries is twice as large as the one before."""
 _NOTHING: Final = Appended(Offset(0), ())
 """The result of an append that has none yet."""
 _ATTEMPTS: Final = 3
@@ -362,23 +354,6 @@ class KeyedLog:
 
     # -- queries -------------------------------------------------------------------------------
 
-    def newest(self, key: bytes) -> VersionedRecord | None:
-        """The newest record of ``key``."""
-        return next(self.read(key, MAX_VERSION, reverse=True, page=1), None)
-
-    def oldest(self, key: bytes) -> KeyStart | None:
-        """The version and offset of the oldest record of ``key``. Reads only the index."""
-        entries = self._query(partial(self._index.entries, key, 0, 1))
-        return KeyStart(*entries[0]) if entries else None
-
-    @complete_read
-    def read(
-        self, key: bytes, version: int, *, reverse: bool, page: int = _FIRST_PAGE
-    ) -> Iterator[VersionedRecord]:
-        """The records of ``key`` from ``version`` on, or back from it."""
-        for records in self._pages(key, version, reverse, page):
-            yield from starmap(decoded, records)
-
     def read_page(self, read: KeyRead) -> RecordPage:
         """One page of the records of a key."""
         limit = read.max_records or MAX_PAGE_RECORDS
@@ -387,35 +362,18 @@ class KeyedLog:
             entries = self._query(partial(find, read.version, limit, reverse=read.reverse))
             stamp, page = self._index.removal_stamp, PageReader(entries)
             with suppress(OffsetOutOfRange):
-                while not page.read_some(self._log.records_at):
-                    pass
+                try:
+                    while not page.read_some(self._log.records_at):
+                        pass
+                except Corrupt:
+                    if not page.records:  # otherwise the next page raises it
+                        raise
+                if self._positions.is_due:  # after a damaged row, or a compaction
+                    self._thread.written()
                 has_more = page.count < len(entries) or page.count == limit
                 newest = self._index.newest(read.key) if has_more and not read.reverse else None
                 if stamp == self._index.removal_stamp:
                     return RecordPage(page.records, has_more, newest.offset + 1 if newest else 0)
-
-    def all_records(self, key: bytes) -> list[EncodedRecord]:
-        """The records of ``key``, oldest first."""
-        return list(chain.from_iterable(self._pages(key, 0, reverse=False, page=_MAX_PAGE)))
-
-    def _pages(
-        self, key: bytes, version: int, reverse: bool, page: int
-    ) -> Iterator[list[EncodedRecord]]:
-        while True:
-            entries = self._query(partial(self._index.entries, key, version, page, reverse=reverse))
-            try:
-                yield from read_entries(self._log, entries)
-            except OffsetOutOfRange:
-                # The records were deleted in the meantime, and all older ones.
-                if reverse:
-                    return
-                continue
-            if self._positions.is_due:  # after a damaged row, or a compaction
-                self._thread.written()
-            if len(entries) < page:
-                return
-            version = entries[-1].version + (-1 if reverse else 1)
-            page = min(2 * page, _MAX_PAGE)
 
     def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.
@@ -428,11 +386,6 @@ class KeyedLog:
             return Found(offsets, None)
         self._check_not_closed()
         return found
-
-    def version_at(self, key: bytes, offset: int) -> int:
-        """The version of the first record of ``key`` that is not before ``offset``, or else the
-        version that its next record gets."""
-        return self._query(partial(self._index.version_at, key, offset))
 
     @complete_read
     def keys(self, prefix: bytes) -> Iterator[bytes]:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from itertools import islice
 from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -58,12 +57,9 @@ from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
 from quorumlog.signal_handlers import close_safely
 from quorumlog.types import (
     MAX_RECORD_BYTES,
-    MAX_VERSION,
     Appended,
     Conditions,
     ExpectedVersions,
-    KeyStart,
-    KeyTail,
     Offset,
     Receipt,
     Record,
@@ -79,7 +75,8 @@ if TYPE_CHECKING:
     from quorumlog.embedded.keyed import KeyedLog
     from quorumlog.embedded.record_reader import Chunks, RecordReader
     from quorumlog.log.cleaning.maintenance import MaintenanceTask
-    from quorumlog.log.key_index.reading import EncodedRecord
+    from quorumlog.log.key_index.key_reads import KeyReads
+    from quorumlog.log.key_index.paging import KeyRead, RecordPage
 
 T = TypeVar("T")
 
@@ -375,22 +372,17 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             raise
         return Receipt(done.appended, records, done.timestamp_ms)
 
-    def _oldest(self, key: bytes) -> KeyStart | None:
-        return self._require_keyed().oldest(key)
+    def _read_page(self, read: "KeyRead") -> "RecordPage":
+        return self._require_keyed().read_page(read)
 
-    def _all_records(self, key: bytes) -> "list[EncodedRecord]":
-        """All records of ``key``, oldest first. For event stores."""
-        return self._require_keyed().all_records(key)
+    def _key_reads(self) -> "KeyReads":
+        from quorumlog.log.key_index.key_reads import KeyReads  # only with a key index
 
-    def _tail(self, key: bytes, count: int) -> KeyTail:
-        """The newest ``count`` records of ``key``, oldest first. For event stores."""
-        newest_first = self._require_keyed().read(key, MAX_VERSION, reverse=True, page=count)
-        records = list(islice(newest_first, count))
-        return KeyTail(records[::-1], is_whole=len(records) < count)
+        return KeyReads(self._require_keyed().read_page)
 
     def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""
-        record: VersionedRecord[Any] | None = self._require_keyed().newest(as_bytes("key", key))
+        record: VersionedRecord[Any] | None = self._key_reads().newest(as_bytes("key", key))
         return record if record is None or self._coder is None else self._coder.decode(record)
 
     def read_key(
@@ -407,17 +399,16 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
                 newest.
             reverse: return the newest record first.
         """
-        version = MAX_VERSION if reverse else 0
-        if start_version is not None:
-            version = whole("start_version", start_version)
-        return self._decoded(
-            self._require_keyed().read(as_bytes("key", key), version, reverse=reverse)
-        )
+        from quorumlog.log.key_index.paging import KeyCursor
+
+        version = None if start_version is None else whole("start_version", start_version)
+        cursor = KeyCursor(as_bytes("key", key), version, reverse=reverse, is_whole=False)
+        return self._decoded(self._key_reads().records(cursor))
 
     def version_at(self, key: bytes | str, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is
         none, the version that the next record gets. Needs ``key_index``."""
-        return self._require_keyed().version_at(as_bytes("key", key), whole("offset", offset))
+        return self._key_reads().version_at(as_bytes("key", key), whole("offset", offset))
 
     def list_keys(self, prefix: bytes | str = b"") -> Iterator[bytes]:
         """The keys that begin with ``prefix``, sorted. Without those whose newest record is a

@@ -34,10 +34,12 @@ from quorumlog.eventsourcing.subscription import Follower
 from quorumlog.eventstore.event_ids import new_record_id
 from quorumlog.eventstore.models import METADATA_PREFIX, TYPE
 from quorumlog.eventstore.ports import EventLog, RecordReader
+from quorumlog.log.key_index.key_reads import KeyReads
+from quorumlog.log.key_index.paging import KeyCursor
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import (
     ABSENT,
-    Conditions,
+    ExpectedVersions,
     KeyState,
     Offset,
     RecordData,
@@ -55,6 +57,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
     def __init__(self, log: EventLog, codec: str = "json") -> None:
         """``codec`` names how the data of events is encoded, for other readers of the log."""
         self._log = log
+        self._reads = KeyReads(log._read_page)
         self._codec = codec.encode()
 
     def append(
@@ -72,7 +75,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
             while True:
                 expected = {} if condition is None else self._expected(condition)
                 try:
-                    versions = self._log.append_keyed(records, expected=expected).versions
+                    versions = self._log._append_events(records, expected).appended.versions
                     break
                 except ConditionFailed:
                     # New events have tags of the query. They may still not match it.
@@ -116,16 +119,16 @@ class QuorumlogDCBRecorder(DCBRecorder):
 
     def _end(self) -> int:
         """The position of the newest event, or 0."""
-        newest = self._log.newest(_EVENTS)
+        newest = self._reads.newest(_EVENTS)
         return 0 if newest is None else newest.version + 1
 
-    def _expected(self, condition: DCBAppendCondition) -> Conditions:
+    def _expected(self, condition: DCBAppendCondition) -> ExpectedVersions:
         """What holds as long as no new event matches the condition. Raises IntegrityError."""
         items = condition.fail_if_events_match.items
         expected: dict[bytes, int | KeyState] = {}
         # An event must have all tags of an item to match it, so watching the first tag is enough.
         for key in {_key_of(item.tags[0]) if item.tags else _EVENTS for item in items} or {_EVENTS}:
-            newest = self._log.newest(key)
+            newest = self._reads.newest(key)
             expected[key] = ABSENT if newest is None else newest.version
         found = next(self._read(items, condition.after or 0, self._end()), None)
         if found is not None:
@@ -143,7 +146,9 @@ class QuorumlogDCBRecorder(DCBRecorder):
         if after >= end:
             return
         with LIBRARY_ERRORS:
-            first = next(self._log.read_key(_EVENTS, after))
+            first = self._reads.first(_EVENTS, after)
+            if first is None:
+                return
             for record in self._candidates(items, first.offset):
                 if record.key != _EVENTS:
                     continue
@@ -164,7 +169,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
                 yield from _read_some(reader)
         offsets: set[int] = set()
         for key in {_key_of(item.tags[0]) for item in items}:
-            for record in self._log.read_key(key, self._log.version_at(key, start)):
+            for record in self._reads.records(KeyCursor(key, min_offset=start, is_whole=False)):
                 offsets.add(record.offset - int(record.value or b"0"))
         for offset in sorted(offsets):
             yield _read_some(self._log._open_reader(offset))[0]
@@ -192,7 +197,7 @@ class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
         items = [] if query is None else query.items
         # Open the reader first: an event that is appended now is after its start, or is found.
         reader = log._open_reader("latest")
-        first = next(log.read_key(_EVENTS, self._last_position), None)
+        first = recorder._reads.first(_EVENTS, self._last_position)
         if first is not None:
             reader = log._open_reader(first.offset)
         self._events = Follower(reader, lambda record: self._new_event(record, items))

@@ -6,6 +6,7 @@ may call a recorder.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 from uuid import UUID
@@ -43,6 +44,8 @@ from quorumlog.eventstore.lost_history import last_positions
 from quorumlog.eventstore.models import TYPE
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.eventstore.translation import is_event
+from quorumlog.log.key_index.key_reads import KeyReads
+from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyCursor, Overtaken
 from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
@@ -52,6 +55,9 @@ _log = get_logger(__name__)
 _MAX_SEARCHED: Final = 1000
 """The most records that are searched for an event at a time."""
 
+_FIRST_NEWEST: Final = 32
+"""The first page of a read from the end, which usually needs few events."""
+
 
 class LogRecorder(Recorder):
     """The base class of the recorders in this module."""
@@ -59,6 +65,7 @@ class LogRecorder(Recorder):
     def __init__(self, log: EventLog, codec: str = "json") -> None:
         """``codec`` names how the states of events are encoded, for other readers of the log."""
         self._log = log
+        self._reads = KeyReads(log._read_page)
         self._codec = codec.encode()
         self._streams = Streams(log)
 
@@ -89,12 +96,14 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
     ) -> Sequence[StoredEvent]:
         # An aggregate from a cache or a snapshot lacks only the last events.
         newest_first = desc or gt is not None
-        with LIBRARY_ERRORS:
-            records = self._read(key_of(originator_id), gt, lte, newest_first=newest_first)
-            if newest_first and not desc:
-                found = [*records][::-1][:limit]
-            else:
-                found = [*islice(records, limit)]
+        found = None
+        while found is None:
+            with LIBRARY_ERRORS, suppress(Overtaken):
+                records = self._read(key_of(originator_id), gt, lte, newest_first=newest_first)
+                if newest_first and not desc:
+                    found = [*records][::-1][:limit]
+                else:
+                    found = [*islice(records, limit)]
         if found and not desc and lte is None and limit is None:
             self._streams.saw_newest(found[-1])
         return [stored_event(record, originator_id) for record in found]
@@ -115,7 +124,8 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
     def _read(
         self, key: bytes, gt: int | None, lte: int | None, *, newest_first: bool
     ) -> Iterator[VersionedRecord]:
-        for record in self._log.read_key(key, reverse=newest_first):
+        count = _FIRST_NEWEST if newest_first else FIRST_PAGE_RECORDS
+        for record in self._reads.records(KeyCursor(key, reverse=newest_first, first_count=count)):
             if TYPE not in record.headers or not is_event(record):
                 continue
             version = version_of(record)
@@ -255,12 +265,12 @@ class QuorumlogTrackingRecorder(LogRecorder, TrackingRecorder):
     def get_value(self, name: str) -> bytes | None:
         """The value that was set last, or None."""
         with LIBRARY_ERRORS:
-            newest = self._log.newest(VIEW_PREFIX + name.encode())
+            newest = self._reads.newest(VIEW_PREFIX + name.encode())
         return None if newest is None else newest.value
 
     def max_tracking_id(self, application_name: str) -> int | None:
         with LIBRARY_ERRORS:
-            newest = self._log.newest(tracking_key_of(application_name))
+            newest = self._reads.newest(tracking_key_of(application_name))
         return None if newest is None else version_of(newest)
 
 

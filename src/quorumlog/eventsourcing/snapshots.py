@@ -11,6 +11,7 @@ from quorumlog.eventsourcing.event_records import event_record, key_of, stored_e
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventsourcing.recorders import QuorumlogAggregateRecorder
 from quorumlog.eventstore.ports import EventLog
+from quorumlog.log.key_index.key_reads import KeyReads
 from quorumlog.types import ABSENT, KeyState, VersionedRecord
 
 _DIGITS: Final = 19
@@ -36,6 +37,7 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
         Snapshots of events that ``_events`` has lost count as absent."""
         self._events = _events
         self._log = log
+        self._reads = KeyReads(log._read_page)
         self._codec = codec.encode()
 
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:
@@ -52,7 +54,7 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
                 record.key: self._replaceable(event.originator_id, record.key)
                 for event, record in zip(stored_events, records, strict=True)
             }
-            self._log.append_keyed([record.data for record in records], expected=expected)
+            self._log._append_events([record.data for record in records], expected)
 
     def select_events(
         self,
@@ -65,7 +67,7 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
     ) -> Sequence[StoredEvent]:
         with LIBRARY_ERRORS:
             keys = self._newest_first(originator_id, gt, lte)
-            records = map(self._log.newest, keys if desc else [*keys][::-1])
+            records = map(self._reads.newest, keys if desc else [*keys][::-1])
             valid = (each for each in records if each and not self._is_lost(originator_id, each))
             return [stored_event(record, originator_id) for record in islice(valid, limit)]
 
@@ -74,7 +76,7 @@ class QuorumlogSnapshotRecorder(AggregateRecorder):
 
     def _replaceable(self, originator_id: UUID | str, key: bytes) -> int | KeyState:
         """What a new snapshot expects of its key: no record, or a snapshot of lost events."""
-        known = self._log.newest(key)
+        known = self._reads.newest(key)
         return known.version if known and self._is_lost(originator_id, known) else ABSENT
 
     def _newest_first(

@@ -17,6 +17,7 @@ from quorumlog.eventsourcing.event_records import (
     version_of,
 )
 from quorumlog.eventstore.ports import EventLog
+from quorumlog.log.key_index.key_reads import KeyReads
 from quorumlog.types import ABSENT, KeyState, Offset, RecordData, VersionedRecord
 
 _MAX_KNOWN: Final = 10_000
@@ -34,6 +35,7 @@ class Streams:
 
     def __init__(self, log: EventLog) -> None:
         self._log = log
+        self._reads = KeyReads(log._read_page)
         self._newest: dict[bytes, _Newest] = {}
         """May be outdated. The log refuses an append that relies on an outdated entry."""
 
@@ -59,7 +61,7 @@ class Streams:
         newest = {key: self._find(key, version) for key, version in first.items()}
         while True:
             try:
-                appended = self._log.append_keyed(batch, expected=_expected(first, newest))
+                appended = self._log._append_events(batch, _expected(first, newest)).appended
                 break
             except ConditionFailed as error:
                 for failed in error.failed:
@@ -86,7 +88,7 @@ class Streams:
         return newest
 
     def _read_newest(self, key: bytes) -> _Newest | None:
-        record = self._log.newest(key)
+        record = self._reads.newest(key)
         return None if record is None else _newest_of(record)
 
     def _remember(self, key: bytes, newest: _Newest) -> None:

@@ -19,14 +19,21 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from itertools import chain
+from itertools import chain, islice, starmap
 from time import time_ns
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from quorumlog import lazy
-from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
+from quorumlog.errors import (
+    Closed,
+    ConditionFailed,
+    FailedVersion,
+    OffsetOutOfRange,
+    TimedOut,
+    WrongExpectedVersion,
+)
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
 from quorumlog.eventstore.append_times import AppendTimes
@@ -53,21 +60,40 @@ from quorumlog.eventstore.subjects import (
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
-    deletion_condition,
     deletion_record,
     events_of,
     is_event_within,
     new_records,
+    overtaken_read,
+    read_limit,
     stream_key,
     stream_prefix,
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.conditions import checked_version, shown_expectation
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
+from quorumlog.log.key_index.paging import (
+    FIRST_PAGE_RECORDS,
+    MAX_PAGE_RECORDS,
+    KeyCursor,
+    Overtaken,
+)
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
 from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.threads import to_thread
-from quorumlog.scalars import argument
-from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
+from quorumlog.scalars import argument, whole
+from quorumlog.types import (
+    ABSENT,
+    MAX_VERSION,
+    PRESENT,
+    ExpectedVersions,
+    KeyState,
+    Receipt,
+    RecordData,
+    Start,
+    VersionedRecord,
+)
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.backward import Window
@@ -94,6 +120,7 @@ class AsyncEventStore:
         """Use :func:`quorumlog.open_event_store_async`. ``close`` also closes ``log`` and
         ``subject_keys``. A log with replicas passes ``open_at_follower``."""
         self._log = log
+        self._reads = AsyncKeyReads(log._read_page)
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
         self._subjects = Subjects(subject_keys)
@@ -191,14 +218,25 @@ class AsyncEventStore:
 
         Choose it to decide on the next ``append``. For a part of a stream, or one too long for
         memory, use ``read``. For a state with snapshots, use ``aggregates``.
+
+        The result is the stream as it was at one moment, also during a ``truncate`` or ``delete``.
         """
-        encoded = await self._log._all_records(stream_key(stream))
+        encoded = await self._reads.all_records(stream_key(stream))
         records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
         events: Sequence[Event] | None = chosen.plain_events(records)
         if events is None:
             events = await self._events_of(chosen.select(records))
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
+
+    async def version(self, stream: str) -> int | KeyState:
+        """The version of a stream's newest event, or ``ABSENT`` if the stream does not exist.
+
+        It is ``load(stream).version`` at the cost of one event. Choose it to check whether a stream
+        exists or has changed. If an append depends on the events, use ``load``.
+        """
+        newest = await self._reads.newest(stream_key(stream))
+        return ABSENT if newest is None or newest.value is None else newest.version
 
     def aggregates(
         self,
@@ -239,6 +277,7 @@ class AsyncEventStore:
         start: int | datetime | None = None,
         *,
         reverse: bool = False,
+        limit: int | None = None,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
     ) -> AsyncIterator[Event]:
@@ -252,10 +291,17 @@ class AsyncEventStore:
                 the beginning.
             reverse: return the newest event first. Then ``start`` is the newest version to return,
                 or events up to that time are returned.
+            limit: return at most this number of events.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
+
+        Raises:
+            OffsetOutOfRange: the next events were truncated or deleted during the read. A reverse
+                read ends there instead.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        return complete_items(self._read(stream_key(stream), start, reverse, wanted))
+        return complete_items(
+            self._read(stream_key(stream), start, reverse, read_limit(limit), wanted)
+        )
 
     def read_all(
         self,
@@ -264,7 +310,7 @@ class AsyncEventStore:
         reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -303,7 +349,7 @@ class AsyncEventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
         allow_follower: bool = False,
     ) -> "lazy.AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -337,7 +383,7 @@ class AsyncEventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.
@@ -382,12 +428,17 @@ class AsyncEventStore:
         Raises:
             WrongExpectedVersion: see :meth:`append`.
         """
-        record = deletion_record(stream)
+        record, key = deletion_record(stream), stream_key(stream)
+        wanted = PRESENT if expected is None else checked_version(expected)
+        # A missing stream needs no record. A condition that is never met finds out if it is one.
+        condition = MAX_VERSION if wanted is ABSENT else wanted
         try:
-            await self._log.append_keyed([record], expected=deletion_condition(stream, expected))
+            await self._log._append_events([record], {key: condition})
         except ConditionFailed as error:
-            if expected is not None:
-                raise conflict_of(error) from None
+            actual = error.failed[0].actual
+            if expected is not None and (wanted is not ABSENT or actual is not None):
+                failed = FailedVersion(stream, shown_expectation(wanted), actual)
+                raise WrongExpectedVersion([failed]) from None
             # The stream does not exist. An interrupted deletion may have left its snapshots.
             await self._drop_copies(stream)
             return False
@@ -462,25 +513,51 @@ class AsyncEventStore:
         return self._log._open_reader
 
     async def _read(
-        self, key: bytes, start: int | datetime | None, reverse: bool, wanted: ReadFilter | None
+        self,
+        key: bytes,
+        start: int | datetime | None,
+        reverse: bool,
+        limit: int | None,
+        wanted: ReadFilter | None,
     ) -> AsyncIterator[Sequence[Event]]:
+        cursor = await self._cursor(key, start, reverse, limit)
+        async for page in self._stream_pages(key, cursor, limit, wanted):
+            yield page
+
+    async def _cursor(
+        self, key: bytes, start: int | datetime | None, reverse: bool, limit: int | None
+    ) -> KeyCursor | None:
+        """Plan a read of a stream. None: it has no events."""
         start = argument(start)
         if isinstance(start, datetime):
             offset = await self._position_at(start, reverse=reverse)
-            start = await self._log.version_at(key, offset)
+            start = await self._reads.version_at(key, offset)
             if reverse:
                 start -= 1  # the last event before that offset
             if start < 0:
-                return
+                return None
+        version = None if start is None else whole("start_version", start)
+        # One more, because the oldest record may be the deletion of an earlier stream.
+        count = FIRST_PAGE_RECORDS if limit is None else min(limit + 1, MAX_PAGE_RECORDS)
+        return KeyCursor(key, version, reverse=reverse, first_count=count)
+
+    async def _stream_pages(
+        self, key: bytes, cursor: KeyCursor | None, limit: int | None, wanted: ReadFilter | None
+    ) -> AsyncIterator[Sequence[Event]]:
         is_wanted = is_event_within(wanted, self._types)
-        page: list[VersionedRecord] = []
-        async for record in self._log.read_key(key, start, reverse=reverse):
-            if is_wanted(record):
-                page.append(record)
-            if len(page) == PAGE_EVENTS:
+        left = MAX_VERSION if limit is None else limit
+        while left and cursor is not None and cursor.next is not None:
+            try:
+                encoded = await self._reads.next_records(cursor)
+            except Overtaken as overtaken:
+                oldest, newest = await self._reads.first(key), await self._reads.newest(key)
+                raise overtaken_read(key, overtaken.last_offset, oldest, newest) from None
+            records = filter(is_wanted, starmap(decoded, encoded))
+            while page := list(islice(records, min(left, PAGE_EVENTS))):
+                left -= len(page)
                 yield await self._events_of(page)
-                page = []
-        yield await self._events_of(page)
+            if wanted is None:
+                cursor.limit_page(max(left, PAGE_EVENTS))
 
     async def _read_to_end(
         self,

@@ -1,6 +1,7 @@
 """The limits of an event store, and the checks of the names that programs pass."""
 
 from typing import Final
+from uuid import UUID
 
 from quorumlog.errors import InvalidArgument
 
@@ -37,3 +38,10 @@ def encoded_name(what: str, name: object, limit_bytes: int) -> bytes:
             f"{what} must have 1 to {limit_bytes} bytes in UTF-8, not {len(encoded)}"
         )
     return encoded
+
+
+def encoded_id(what: str, text: object) -> bytes:
+    """As :func:`encoded_name`, for a correlation id or causation id. A UUID counts as its text."""
+    if not isinstance(text, str | UUID):
+        raise InvalidArgument(f"{what} must be a str or a UUID, not {type(text).__name__}")
+    return encoded_name(what, str(text) if isinstance(text, UUID) else text, MAX_ID_BYTES)

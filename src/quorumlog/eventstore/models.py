@@ -49,7 +49,8 @@ class NewEvent:
         type: the name of the event's type. None: the name under which the class is registered.
         id: identifies the event. An append whose events are all in the store appends nothing.
         metadata: further information, which is never encrypted.
-        correlation_id: the same for all events of one business transaction.
+        correlation_id: the same for all events of one business transaction. A ``UUID`` is
+            stored as its text.
         causation_id: the id of the event or command that caused this event.
         subject: the person whom the data is about. The data is encrypted with the key of the
             subject, see :meth:`EventStore.forget`. None: the subject that the class names, if any.
@@ -61,8 +62,8 @@ class NewEvent:
     type: str | None = None
     id: UUID = field(default_factory=new_event_id)
     metadata: Mapping[str, str] = field(default_factory=dict)
-    correlation_id: str | None = None
-    causation_id: str | None = None
+    correlation_id: str | UUID | None = None
+    causation_id: str | UUID | None = None
     subject: str | None = None
     timestamp: datetime | int | None = field(default=None, kw_only=True)
 

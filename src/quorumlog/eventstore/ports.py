@@ -13,14 +13,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from typing import Protocol
 
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import (
-    Appended,
-    Conditions,
     ExpectedVersions,
-    KeyStart,
-    KeyTail,
     Offset,
     Receipt,
     RecordData,
@@ -98,35 +94,15 @@ CopyFinder = Callable[[bytes], list[str]]
 class EventLog(Protocol):
     """A log for threads. All methods block. :class:`quorumlog.EmbeddedLog` describes them."""
 
-    def append_keyed(
-        self, records: Sequence[RecordData], *, expected: Conditions | None = None
-    ) -> Appended: ...
-
     def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
         """As ``append_keyed``, with ``conditions`` that are valid already."""
         ...
 
-    def _all_records(self, key: bytes) -> list[EncodedRecord]:
-        """Return what ``read_key`` would, without decoding it."""
+    def _read_page(self, read: KeyRead) -> RecordPage:
+        """Return some records of one key. ``KeyReads`` derives all reads of a stream from this."""
         ...
-
-    def _oldest(self, key: bytes) -> KeyStart | None:
-        """Return where the records of ``key`` begin, or None if it has none."""
-        ...
-
-    def _tail(self, key: bytes, count: int) -> KeyTail:
-        """Return the newest records of ``key``, at most ``count``, as they were at one moment."""
-        ...
-
-    def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> Iterator[VersionedRecord]: ...
-
-    def newest(self, key: bytes) -> VersionedRecord | None: ...
-
-    def version_at(self, key: bytes, offset: int) -> int: ...
 
     def list_keys(self, prefix: bytes = b"") -> Iterator[bytes]: ...
 
@@ -177,27 +153,11 @@ AsyncPermissionCheck = Callable[[], Awaitable[None]]
 class AsyncEventLog(Protocol):
     """A log for asyncio. :class:`quorumlog.AsyncLog` describes the methods."""
 
-    async def append_keyed(
-        self, records: Sequence[RecordData], *, expected: Conditions | None = None
-    ) -> Appended: ...
-
-    def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> AsyncIterator[VersionedRecord]: ...
-
     async def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt: ...
 
-    async def _all_records(self, key: bytes) -> list[EncodedRecord]: ...
-
-    async def _oldest(self, key: bytes) -> KeyStart | None: ...
-
-    async def _tail(self, key: bytes, count: int) -> KeyTail: ...
-
-    async def newest(self, key: bytes) -> VersionedRecord | None: ...
-
-    async def version_at(self, key: bytes, offset: int) -> int: ...
+    async def _read_page(self, read: KeyRead) -> RecordPage: ...
 
     def list_keys(self, prefix: bytes = b"") -> AsyncIterator[bytes]: ...
 

@@ -7,9 +7,10 @@ record with its headers takes longer than such a handler. So the data is cut out
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
+from uuid import UUID
 
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.limits import MAX_ID_BYTES, MAX_STREAM_BYTES, encoded_name
+from quorumlog.eventstore.limits import MAX_STREAM_BYTES, encoded_id
 from quorumlog.eventstore.models import CORRELATION_ID, SUBJECT, TYPE, Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
 from quorumlog.eventstore.translation import (
@@ -36,7 +37,7 @@ class EventFilter:
         types: EventTypes,
         wanted: Iterable[str | type] | None,
         prefix: str,
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
         stream: str | None = None,
     ) -> None:
         """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
@@ -46,7 +47,7 @@ class EventFilter:
         self._key = None if stream is None else stream_key(stream)
         self._correlation_id = None
         if correlation_id is not None:
-            self._correlation_id = encoded_name("correlation_id", correlation_id, MAX_ID_BYTES)
+            self._correlation_id = encoded_id("correlation_id", correlation_id)
 
     def prepare_read(
         self, reader: RecordReader | AsyncRecordReader, wanted: ReadFilter | None

@@ -16,14 +16,14 @@ written by hand, because they behave differently:
 
 - ``read``, ``read_all`` and ``subscribe`` find their start in the call, so ``"latest"`` means the
   time of the call. For asyncio they are no coroutines, and can only find it later.
-- ``_read``, ``_read_to_end`` and ``_read_backward`` use ``islice`` and ``yield from``, which
-  asynchronous generators lack.
+- ``_read``, ``_read_to_end`` and ``_read_backward`` use ``yield from``, which asynchronous
+  generators lack.
 - ``wait_for`` needs a timer thread for its time limit.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from threading import Timer
 from time import time_ns
 from types import TracebackType
@@ -31,7 +31,14 @@ from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from quorumlog import lazy
-from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
+from quorumlog.errors import (
+    Closed,
+    ConditionFailed,
+    FailedVersion,
+    OffsetOutOfRange,
+    TimedOut,
+    WrongExpectedVersion,
+)
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
 from quorumlog.eventstore.append_times import AppendTimes
@@ -59,20 +66,39 @@ from quorumlog.eventstore.subjects import (
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
-    deletion_condition,
     deletion_record,
     events_of,
     is_event_within,
     new_records,
+    overtaken_read,
+    read_limit,
     stream_key,
     stream_prefix,
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.conditions import checked_version, shown_expectation
+from quorumlog.log.key_index.key_reads import KeyReads
+from quorumlog.log.key_index.paging import (
+    FIRST_PAGE_RECORDS,
+    MAX_PAGE_RECORDS,
+    KeyCursor,
+    Overtaken,
+)
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
 from quorumlog.runtime.complete_reads import complete_read
-from quorumlog.scalars import argument, thread_timeout
-from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
+from quorumlog.scalars import argument, thread_timeout, whole
+from quorumlog.types import (
+    ABSENT,
+    MAX_VERSION,
+    PRESENT,
+    ExpectedVersions,
+    KeyState,
+    Receipt,
+    RecordData,
+    Start,
+    VersionedRecord,
+)
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.backward import Window
@@ -94,6 +120,7 @@ class EventStore:
         start: int | datetime | None = None,
         *,
         reverse: bool = False,
+        limit: int | None = None,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
     ) -> Iterator[Event]:
@@ -107,27 +134,22 @@ class EventStore:
                 the beginning.
             reverse: return the newest event first. Then ``start`` is the newest version to return,
                 or events up to that time are returned.
+            limit: return at most this number of events.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
+
+        Raises:
+            OffsetOutOfRange: the next events were truncated or deleted during the read. A reverse
+                read ends there instead.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        key = stream_key(stream)
-        start = argument(start)
-        if isinstance(start, datetime):
-            offset = self._position_at(start, reverse=reverse)
-            start = self._log.version_at(key, offset)
-            if reverse:
-                start -= 1  # the last event before that offset
-            if start < 0:
-                return iter(())
-        return self._read(self._log.read_key(key, start, reverse=reverse), wanted)
+        key, limit = stream_key(stream), read_limit(limit)
+        cursor = self._cursor(key, start, reverse, limit)
+        return self._read(self._stream_pages(key, cursor, limit, wanted))
 
     @complete_read
-    def _read(
-        self, records: Iterator[VersionedRecord], wanted: ReadFilter | None
-    ) -> Iterator[Event]:
-        events = filter(is_event_within(wanted, self._types), records)
-        while page := list(islice(events, PAGE_EVENTS)):
-            yield from self._events_of(page)
+    def _read(self, pages: Iterator[Sequence[Event]]) -> Iterator[Event]:
+        for page in pages:
+            yield from page
 
     def read_all(
         self,
@@ -136,7 +158,7 @@ class EventStore:
         reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -194,7 +216,7 @@ class EventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
         allow_follower: bool = False,
     ) -> "lazy.Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -226,7 +248,7 @@ class EventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
-        correlation_id: str | None = None,
+        correlation_id: str | UUID | None = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.
@@ -266,6 +288,7 @@ class EventStore:
         """Use :func:`quorumlog.open_event_store`. ``close`` also closes ``log`` and
         ``subject_keys``. A log with replicas passes ``open_at_follower``."""
         self._log = log
+        self._reads = KeyReads(log._read_page)
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
         self._subjects = Subjects(subject_keys)
@@ -363,14 +386,25 @@ class EventStore:
 
         Choose it to decide on the next ``append``. For a part of a stream, or one too long for
         memory, use ``read``. For a state with snapshots, use ``aggregates``.
+
+        The result is the stream as it was at one moment, also during a ``truncate`` or ``delete``.
         """
-        encoded = self._log._all_records(stream_key(stream))
+        encoded = self._reads.all_records(stream_key(stream))
         records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
         events: Sequence[Event] | None = chosen.plain_events(records)
         if events is None:
             events = self._events_of(chosen.select(records))
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
+
+    def version(self, stream: str) -> int | KeyState:
+        """The version of a stream's newest event, or ``ABSENT`` if the stream does not exist.
+
+        It is ``load(stream).version`` at the cost of one event. Choose it to check whether a stream
+        exists or has changed. If an append depends on the events, use ``load``.
+        """
+        newest = self._reads.newest(stream_key(stream))
+        return ABSENT if newest is None or newest.value is None else newest.version
 
     def aggregates(
         self,
@@ -429,12 +463,17 @@ class EventStore:
         Raises:
             WrongExpectedVersion: see :meth:`append`.
         """
-        record = deletion_record(stream)
+        record, key = deletion_record(stream), stream_key(stream)
+        wanted = PRESENT if expected is None else checked_version(expected)
+        # A missing stream needs no record. A condition that is never met finds out if it is one.
+        condition = MAX_VERSION if wanted is ABSENT else wanted
         try:
-            self._log.append_keyed([record], expected=deletion_condition(stream, expected))
+            self._log._append_events([record], {key: condition})
         except ConditionFailed as error:
-            if expected is not None:
-                raise conflict_of(error) from None
+            actual = error.failed[0].actual
+            if expected is not None and (wanted is not ABSENT or actual is not None):
+                failed = FailedVersion(stream, shown_expectation(wanted), actual)
+                raise WrongExpectedVersion([failed]) from None
             # The stream does not exist. An interrupted deletion may have left its snapshots.
             self._drop_copies(stream)
             return False
@@ -507,6 +546,41 @@ class EventStore:
         if allow_follower and self._open_at_follower is not None:
             return self._open_at_follower
         return self._log._open_reader
+
+    def _cursor(
+        self, key: bytes, start: int | datetime | None, reverse: bool, limit: int | None
+    ) -> KeyCursor | None:
+        """Plan a read of a stream. None: it has no events."""
+        start = argument(start)
+        if isinstance(start, datetime):
+            offset = self._position_at(start, reverse=reverse)
+            start = self._reads.version_at(key, offset)
+            if reverse:
+                start -= 1  # the last event before that offset
+            if start < 0:
+                return None
+        version = None if start is None else whole("start_version", start)
+        # One more, because the oldest record may be the deletion of an earlier stream.
+        count = FIRST_PAGE_RECORDS if limit is None else min(limit + 1, MAX_PAGE_RECORDS)
+        return KeyCursor(key, version, reverse=reverse, first_count=count)
+
+    def _stream_pages(
+        self, key: bytes, cursor: KeyCursor | None, limit: int | None, wanted: ReadFilter | None
+    ) -> Iterator[Sequence[Event]]:
+        is_wanted = is_event_within(wanted, self._types)
+        left = MAX_VERSION if limit is None else limit
+        while left and cursor is not None and cursor.next is not None:
+            try:
+                encoded = self._reads.next_records(cursor)
+            except Overtaken as overtaken:
+                oldest, newest = self._reads.first(key), self._reads.newest(key)
+                raise overtaken_read(key, overtaken.last_offset, oldest, newest) from None
+            records = filter(is_wanted, starmap(decoded, encoded))
+            while page := list(islice(records, min(left, PAGE_EVENTS))):
+                left -= len(page)
+                yield self._events_of(page)
+            if wanted is None:
+                cursor.limit_page(max(left, PAGE_EVENTS))
 
     def _last_window(self, start: Start | None) -> "Window":
         """Return the window with which a backward read from ``start`` begins."""

@@ -24,14 +24,20 @@ from types import MappingProxyType
 from typing import Any, Final
 from uuid import UUID
 
-from quorumlog.errors import ConditionFailed, FailedVersion, InvalidArgument, WrongExpectedVersion
+from quorumlog.errors import (
+    ConditionFailed,
+    FailedVersion,
+    InvalidArgument,
+    OffsetOutOfRange,
+    WrongExpectedVersion,
+)
 from quorumlog.eventstore.event_ids import new_record_id
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import (
-    MAX_ID_BYTES,
     MAX_METADATA_BYTES,
     MAX_STREAM_BYTES,
     MAX_SUBJECT_BYTES,
+    encoded_id,
     encoded_name,
     encoded_text,
 )
@@ -51,11 +57,9 @@ from quorumlog.eventstore.models import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_version
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.runtime.checks import wrong_type
+from quorumlog.runtime.checks import number, wrong_type
 from quorumlog.scalars import time_in_ms
 from quorumlog.types import (
-    PRESENT,
-    Conditions,
     ExpectedVersions,
     RecordData,
     VersionedRecord,
@@ -140,9 +144,9 @@ def add_options(headers: dict[str, bytes], event: NewEvent) -> None:
     if event.metadata:
         headers.update(_metadata_headers(event.metadata))
     if event.correlation_id is not None:
-        headers[CORRELATION_ID] = encoded_name("correlation_id", event.correlation_id, MAX_ID_BYTES)
+        headers[CORRELATION_ID] = encoded_id("correlation_id", event.correlation_id)
     if event.causation_id is not None:
-        headers[CAUSATION_ID] = encoded_name("causation_id", event.causation_id, MAX_ID_BYTES)
+        headers[CAUSATION_ID] = encoded_id("causation_id", event.causation_id)
     if event.subject is not None:
         headers[SUBJECT] = _subject_name(event.subject)
 
@@ -174,9 +178,24 @@ def deletion_record(stream: str) -> RecordData:
     return RecordData(None, stream_key(stream), headers)
 
 
-def deletion_condition(stream: str, expected: Expected) -> Conditions:
-    """The condition for the deletion of a stream: without a version, it must exist."""
-    return {stream_key(stream): PRESENT if expected is None else expected}
+def read_limit(limit: int | None) -> int | None:
+    """Check the argument ``limit`` of a read."""
+    return None if limit is None else number("limit", limit, lowest=0)
+
+
+def overtaken_read(
+    key: bytes, last_offset: int, oldest: VersionedRecord | None, newest: VersionedRecord | None
+) -> OffsetOutOfRange:
+    """The error for a read of a stream whose events after ``last_offset`` were deleted. It has the
+    positions of the records that remain."""
+    start = last_offset + 1 if oldest is None else oldest.offset
+    end = start if newest is None else newest.offset + 1
+    error = OffsetOutOfRange(last_offset + 1, start, end)
+    error.args = (
+        f"the next events of stream {key.decode()!r} were truncated or deleted during this read: "
+        "discard the events that it has returned and read the stream again, or use `load`",
+    )
+    return error
 
 
 def conditions(expected: Mapping[str, Expected]) -> ExpectedVersions:
@@ -209,12 +228,12 @@ def stored_records(
     """New records of one stream as a read would return them. The first one has ``position`` and
     ``version``. With ``NO_POSITION``, all have that."""
     stored = []
-    for number, record in enumerate(records):
-        offset: Any = position if position == NO_POSITION else position + number
+    for delta, record in enumerate(records):
+        offset: Any = position if position == NO_POSITION else position + delta
         # An event store has encoded the values of the headers already.
         headers: Any = MappingProxyType(record.headers or {})
         read = VersionedRecord(
-            offset, record.value, record.key, headers, timestamp_ms, version + number
+            offset, record.value, record.key, headers, timestamp_ms, version + delta
         )
         stored.append(read if record.timestamp is None else with_event_time(read, record.timestamp))
     return stored

@@ -1,6 +1,6 @@
 """The calls of ``EventService``, on the log that Python's event stores use too."""
 
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 from uuid import UUID
 
@@ -22,6 +22,8 @@ from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.translation import conditions, conflict_of, is_event, stream_key
 from quorumlog.gateway.event_messages import message_of, record_of
 from quorumlog.gateway.event_stream import MAX_EVENTS, EventStream
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
+from quorumlog.log.key_index.paging import KeyCursor, Overtaken
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, parse_topic_id, text_of
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -80,16 +82,19 @@ class EventCalls:
     ) -> pb.ReadStreamResponse:
         with holds.until_sent(self._memory, caller) as hold:
             await hold.reserve(DEFAULT_FETCH_BYTES)
-            response = await self._page(request)
-            hold.keep(response.ByteSize())
-            return response
+            while True:
+                with suppress(Overtaken):
+                    response = await self._page(request)
+                    hold.keep(response.ByteSize())
+                    return response
 
     async def _page(self, request: pb.ReadStreamRequest) -> pb.ReadStreamResponse:
+        """Return events that the stream had at one moment. Raises Overtaken."""
         key = stream_key(request.stream)
-        log = await self._log(request.topic)
+        reads = AsyncKeyReads((await self._log(request.topic))._read_page)
         response = pb.ReadStreamResponse()
         last, size_bytes = None, 0
-        async with aclosing(log.read_key(key, request.from_version)) as records:
+        async with aclosing(reads.records(KeyCursor(key, request.from_version))) as records:
             async for record in records:
                 if size_bytes >= DEFAULT_FETCH_BYTES or len(response.events) >= MAX_EVENTS:
                     response.has_more = True
@@ -100,7 +105,7 @@ class EventCalls:
                     response.events.append(message_of(record))
                     size_bytes += response.events[-1].ByteSize()
         if last is None and request.from_version:
-            last = await log.newest(key)
+            last = await reads.newest(key)
             if last is not None and last.value is not None and last.version >= request.from_version:
                 # It was appended after the read, so the caller must not expect it unseen.
                 return pb.ReadStreamResponse(version=request.from_version - 1, has_more=True)

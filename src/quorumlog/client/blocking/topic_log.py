@@ -11,19 +11,14 @@ from typing import TYPE_CHECKING, Self
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
-from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
-    Appended,
-    Conditions,
     ExpectedVersions,
-    KeyStart,
-    KeyTail,
     Offset,
     Receipt,
     RecordData,
     Start,
-    VersionedRecord,
 )
 
 if TYPE_CHECKING:
@@ -59,38 +54,13 @@ class TopicLog(Handle):
     ) -> Receipt:
         return self._background.run_direct(self._log._append_events(records, conditions))
 
-    def _all_records(self, key: bytes) -> list[EncodedRecord]:
-        return self._background.run_direct(self._log._all_records(key))
-
-    def _oldest(self, key: bytes) -> KeyStart | None:
-        return self._background.run_direct(self._log._oldest(key))
-
-    def _tail(self, key: bytes, count: int) -> KeyTail:
-        return self._background.run_direct(self._log._tail(key, count))
+    def _read_page(self, read: KeyRead) -> RecordPage:
+        return self._background.run_direct(self._log._read_page(read))
 
     def _check_may_erase(self) -> None:
         self._background.run(self._log._check_may_erase())
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
-
-    def append_keyed(
-        self, records: Sequence[RecordData], *, expected: Conditions | None = None
-    ) -> Appended:
-        return self._background.run_direct(self._log.append_keyed(records, expected=expected))
-
-    def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> Iterator[VersionedRecord]:
-        return self._background.iterate(
-            self._log.read_key(key, start_version, reverse=reverse), direct=True
-        )
-
-    def version_at(self, key: bytes, offset: int) -> int:
-        return self._background.run_direct(self._log.version_at(key, offset))
-
-    def newest(self, key: bytes) -> VersionedRecord | None:
-        """The newest record of ``key``."""
-        return self._background.run_direct(self._log.newest(key))
 
     def list_keys(self, prefix: bytes = b"") -> Iterator[bytes]:
         return self._background.iterate(self._log.list_keys(prefix))

@@ -13,6 +13,7 @@ from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.parts import ClientParts
 from quorumlog.errors import PermissionDenied, UnknownTopic
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.protocol.group_keys import number_of
 from quorumlog.protocol.job_headers import ORIGIN_OFFSET, ORIGIN_TOPIC
 from quorumlog.protocol.names import DEAD_LETTERS
@@ -67,7 +68,7 @@ class DeadLetterFinder:
         warnings = []
         async with asyncio.timeout(_TIMEOUT_S):
             log = AsyncTopicLog(self._client, self._store, may_create=False)
-            oldest = await log._oldest(stream)
+            oldest = await AsyncKeyReads(log._read_page).first(stream)
             ends = {
                 (letter.topic, letter.partition): letter.offset + 1
                 for letter in letters

@@ -15,8 +15,9 @@ from collections.abc import AsyncGenerator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
+from quorumlog.client.arguments import checked_offset
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.keyed import EVENT_PARTITION, RecordPage, SeenOffsets
+from quorumlog.client.keyed import EVENT_PARTITION, SeenOffsets
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.client.parts import ClientParts
 from quorumlog.errors import (
@@ -25,23 +26,19 @@ from quorumlog.errors import (
     PermissionDenied,
     UnknownTopic,
 )
-from quorumlog.log.key_index.conditions import checked_versions
-from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyRead, RecordPage
 from quorumlog.protocol.topic_config import COMPACT
+from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.quoting import command_line
-from quorumlog.runtime.calling_thread import enter_loop
+from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 from quorumlog.scalars import MAX_TIME_MS
+from quorumlog.tracing import hooks
 from quorumlog.types import (
-    Appended,
-    Conditions,
     ExpectedVersions,
-    KeyStart,
-    KeyTail,
     Offset,
     Receipt,
     RecordData,
     Start,
-    VersionedRecord,
 )
 
 if TYPE_CHECKING:
@@ -68,95 +65,62 @@ class AsyncTopicLog:
         self._may_create = may_create
         self._client = client
         self._seen = SeenOffsets()
-        self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION, self._seen)
+        self._keyed = client._keyed_calls
+        self._peek_key = client._nodes.peek_key
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id = checked_id
         self._opening = asyncio.Lock()
         self._closed = asyncio.Event()
 
-    async def append_keyed(
-        self, records: Sequence[RecordData], *, expected: Conditions | None = None
-    ) -> Appended:
-        return (await self._append_events(records, checked_versions(expected))).appended
-
     async def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
-        topic_id = await self._open()
-        return await self._keyed.append(
-            self._topic,
-            records,
-            conditions,
-            expected_end=None,
-            partition=EVENT_PARTITION,
-            fencing_token=self._fencing_token,
-            topic_id=topic_id,
-            checkpoint=None,
-        )
+        """With conditions, this raises HistoryLost once a record that the log has seen is lost."""
+        topic_id = parse_topic_id(await self._open())
+        calls = self._keyed.appends
+        with hooks.tracer.send(self._topic) as span:
+            stamped = span.stamp_all(records)
+            append = await calls.encode(self._topic, stamped, conditions, self._fencing_token)
+            if conditions:
+                append.request.seen_offsets.extend(self._seen.highest())
+            receipt = await calls.send(append, EVENT_PARTITION, topic_id)
+            span.set_position(EVENT_PARTITION, receipt.appended.offset)
+        self._seen.add(receipt.appended.offset + len(records) - 1)
+        return receipt
 
-    async def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> AsyncGenerator[VersionedRecord, None]:
-        topic_id = await self._open()
-        async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
-            yield record
-
-    async def _all_records(self, key: bytes) -> list[EncodedRecord]:
-        return await self._keyed.all_records(self._topic, key, await self._open())
-
-    async def _key_page(
-        self, key: bytes, *, max_records: int, reverse: bool = False, min_offset: int = 0
-    ) -> RecordPage:
-        """Read the oldest records of ``key``, or with ``reverse`` the newest."""
-        return await self._keyed.read(
-            self._topic,
-            key,
-            version=None if reverse else 0,
-            reverse=reverse,
-            max_records=max_records,
-            min_offset=min_offset,
-            topic_id=await self._open(),
-        )
-
-    async def _oldest(self, key: bytes) -> KeyStart | None:
-        page = await self._key_page(key, max_records=1)
-        if not page.encoded:
-            return None
-        oldest = page.records[0]
-        return KeyStart(oldest.version, oldest.offset, is_tombstone=oldest.value is None)
-
-    async def _tail(self, key: bytes, count: int) -> KeyTail:
-        page = await self._key_page(key, max_records=count, reverse=True)
-        return KeyTail(page.records[::-1], is_whole=page.next_version is None)
-
-    async def version_at(self, key: bytes, offset: int) -> int:
-        # Asked first, or a record that is appended between the two calls would count as earlier.
-        newest = await self.newest(key)
-        if newest is None or newest.offset < offset:
-            return 0 if newest is None else newest.version + 1
-        page = await self._key_page(key, max_records=1, min_offset=offset)
-        return page.records[0].version if page.encoded else newest.version + 1
-
-    async def newest(self, key: bytes) -> VersionedRecord | None:
-        """The newest record of ``key``."""
-        page = await self._key_page(key, max_records=1, reverse=True)
-        return page.records[0] if page.encoded else None
+    async def _read_page(self, read: KeyRead) -> RecordPage:
+        """Raises HistoryLost once a record that the log has seen is lost."""
+        topic_id = parse_topic_id(await self._open())
+        checked_offset(read.version, "start_version")
+        calls, seen, page = self._keyed.reads, self._seen.highest(), None
+        if self._peek_key is not None and not is_in_loop():
+            page = self._peek_key(self._topic, EVENT_PARTITION, topic_id, read, seen)
+        if page is None:
+            if not calls.limits_bytes and read.version == 0:  # the sizes are not known yet
+                read = read._replace(max_records=min(read.max_records, FIRST_PAGE_RECORDS))
+            page = await calls.read(self._topic, EVENT_PARTITION, topic_id, read, seen)
+        if page.records:
+            _, newest_offset, _, _ = page.records[0 if read.reverse else -1]
+            self._seen.add(newest_offset)
+        return page
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
-        async for key in self._client._keyed_calls.keys(self._topic, prefix, await self._open()):
+        async for key in self._keyed.keys(self._topic, prefix, await self._open()):
             yield key
 
     async def truncate_key(self, key: bytes, before_version: int) -> None:
         topic_id = await self._open()
-        await self._keyed.truncate(self._topic, key, before_version, self._fencing_token, topic_id)
+        await self._keyed.truncate(
+            self._topic, key, before_version, self._fencing_token, topic_id, EVENT_PARTITION
+        )
 
     async def _check_may_erase(self) -> None:
         """Raise PermissionDenied if a rule denies deleting events. An erasure changes only the key
         file, so this asks the cluster with a truncation that deletes nothing."""
         topic_id = await self._open()
         try:
-            await self._keyed.truncate(self._topic, b"-", 0, None, topic_id)
+            await self._keyed.truncate(self._topic, b"-", 0, None, topic_id, EVENT_PARTITION)
         except PermissionDenied as error:
             if error.operation == "delete":  # an erasure does not need `write`
                 raise

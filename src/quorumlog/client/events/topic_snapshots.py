@@ -10,14 +10,16 @@ removes events of a stream. ``get`` returns None if there is no such snapshot.
 
 import asyncio
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from quorumlog.client.parts import ClientParts
 from quorumlog.client.transport import AddressedConnector
 from quorumlog.errors import UnknownTopic
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.protocol.names import SNAPSHOTS
 from quorumlog.protocol.topic_config import COMPACT
+from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.types import RecordData
 
 _TIMEOUT_S: Final = 5.0
@@ -36,22 +38,15 @@ class AsyncTopicSnapshots:
 
     def __init__(self, client: ClientParts, store: str) -> None:
         self._client = client
-        self._keyed = client._keyed_calls.in_partition(0)
+        self._keyed = client._keyed_calls
         self._topic = f"{store}{SNAPSHOTS}"
 
     async def get(self, stream: bytes, name: str) -> bytes | None:
         with suppress(UnknownTopic):
             async with asyncio.timeout(_TIMEOUT_S):
-                page = await self._keyed.read(
-                    self._topic,
-                    _key(stream, name),
-                    version=None,
-                    reverse=True,
-                    max_records=1,
-                    min_offset=0,
-                    topic_id=None,
-                )
-                return page.records[0].value if page.encoded else None
+                reads = AsyncKeyReads(partial(self._keyed.reads.read, self._topic, 0, ANY_TOPIC))
+                newest = await reads.newest(_key(stream, name))
+                return None if newest is None else newest.value
         return None
 
     async def put(self, stream: bytes, name: str, data: bytes) -> None:

@@ -19,18 +19,14 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from itertools import islice
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.runtime.affinity import forks
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")
-
-_PAGE_RECORDS: Final = 256
 
 _TURN_S: Final = 30.0
 """A command waits this long for the earlier ones on its stream, and then competes with them."""
@@ -55,10 +51,6 @@ class ThreadCalls:
     async def result(self, returned: Coroutine[Any, Any, T] | T) -> T:
         """The result of a call of the store."""
         return cast(T, returned)
-
-    async def page(self, records: Any) -> list[VersionedRecord]:
-        """The next records of ``read_key``. Empty at the end."""
-        return list(islice(records, _PAGE_RECORDS))
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function that blocks, such as one that reads the keys of subjects."""
@@ -93,14 +85,6 @@ class TaskCalls:
 
     async def result(self, returned: Coroutine[Any, Any, T] | T) -> T:
         return await cast("Coroutine[Any, Any, T]", returned)
-
-    async def page(self, records: Any) -> list[VersionedRecord]:
-        page = []
-        async for record in records:
-            page.append(record)
-            if len(page) == _PAGE_RECORDS:
-                break
-        return page
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
         # Imported here, because synchronous programs do not need it.

@@ -52,6 +52,7 @@ from quorumlog.eventstore.translation import (
     stream_key,
 )
 from quorumlog.log.key_index.conditions import checked_version, shown_expectation
+from quorumlog.log.key_index.paging import KeyCursor
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.backoff import delay_after
@@ -350,8 +351,6 @@ class Engine(Generic[S]):
         """
         if command.id is None:
             return None
-        log = self._store._log
-
         probe = RecordData(b"", key, {RECORD_ID: command.event_id(0)})
         try:
             position: int = (await self._append(key, [probe], MAX_VERSION)).appended.offset
@@ -360,10 +359,10 @@ class Engine(Generic[S]):
         except RecordIdReused as error:
             position = error.offset
         # The further events of that command follow the first, and have the next derived ids.
-        first_version = await self._calls.result(log.version_at(key, position))
+        first_version = await self._calls.result(self._store._reads.version_at(key, position))
         end_version = first_version + 1
-        records = log.read_key(key, first_version)
-        while page := await self._calls.page(records):
+        cursor = KeyCursor(key, first_version, is_whole=False)
+        while page := await self._states.page(cursor):
             for record in page:
                 if Anchor.of(record).id == command.event_id(record.version - first_version):
                     end_version = record.version + 1

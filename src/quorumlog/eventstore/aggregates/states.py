@@ -14,6 +14,9 @@ A snapshot is valid only if the stream still begins with its first record, still
 record, and if the same subject keys exist. Each use checks this. So deletions, restores and
 erasures need not find the snapshots, and the result is always that of folding all events.
 
+The stream had these events at one moment: that of the read which names its end. So the first record
+is checked after that read. If a deletion overtakes a later read, the search begins again.
+
 A *subject* is the person whose data an event has. The event is encrypted with the *subject key*,
 and is *erased* once that key is deleted, or *forgotten*. The fold then gets an erased event.
 
@@ -27,6 +30,7 @@ from datetime import datetime
 from functools import cached_property
 from hashlib import sha256
 from inspect import signature
+from itertools import starmap
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from quorumlog.errors import ConfigError, InvalidArgument, NotFound
@@ -41,9 +45,12 @@ from quorumlog.eventstore.aggregates.snapshots import (
 )
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
-from quorumlog.eventstore.ports import AsyncEventLog, AsyncSnapshotStore, EventLog, SnapshotStore
+from quorumlog.eventstore.ports import AsyncSnapshotStore, SnapshotStore
 from quorumlog.eventstore.subjects import Subjects, UsedKey, used_keys
 from quorumlog.eventstore.translation import events_of, is_event, stored_records
+from quorumlog.log.key_index.key_reads import AsyncKeyReads, KeyReads
+from quorumlog.log.key_index.paging import KeyCursor, Overtaken
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.program_warnings import warn_of_argument, warn_of_loss
 from quorumlog.runtime import callables, checks
 from quorumlog.scalars import argument
@@ -75,7 +82,7 @@ class Store(Protocol):
     _cache: SnapshotCache
 
     @property
-    def _log(self) -> EventLog | AsyncEventLog: ...
+    def _reads(self) -> KeyReads | AsyncKeyReads: ...
     @property
     def _calls(self) -> ThreadCalls | TaskCalls: ...
     @property
@@ -113,6 +120,7 @@ class States(Generic[S]):
         callables.check_plain(_FOLD, fold)
         self._store = store
         self._calls = store._calls
+        self._reads = store._reads
         self._cache = store._cache
         self._cls = cls
         self._fold = fold
@@ -135,18 +143,14 @@ class States(Generic[S]):
 
     async def past(self, key: bytes, as_of: int | datetime) -> Snapshot | None:
         """The state after the events up to a version or a time. Errors as ``Aggregates.load``."""
-        log = self._store._log
         until = await self._version_as_of(key, argument(as_of))
-        records = log.read_key(key)
-        past = await self._advanced(None, await self._page(records, until), records, until=until)
+        past = await self._replayed(key, until)
         if past is not None and past.last.version == until:
             return past
-        # Asked after the fold, because a truncation may have overtaken it.
-        oldest = await self._calls.result(log._oldest(key))
-        first = 0 if oldest is None else oldest.version + oldest.is_tombstone
+        first = await self._first_version(key) or 0
         if first <= max(until, 0):
             return past
-        newest = await self._calls.result(log.newest(key))
+        newest = await self._calls.result(self._reads.newest(key))
         if newest is None or newest.value is None:
             return None
         raise NotFound(
@@ -193,17 +197,18 @@ class States(Generic[S]):
     async def _version_as_of(self, key: bytes, as_of: object) -> int:
         """The newest version that ``as_of`` includes. -1 for a time before the first event."""
         if isinstance(as_of, datetime):
-            log = self._store._log
             offset = await self._calls.result(self._store._position_at(as_of, reverse=True))
-            later: int = await self._calls.result(log.version_at(key, offset))
+            later: int = await self._calls.result(self._reads.version_at(key, offset))
             return later - 1
         if type(as_of) is not int or as_of < 0:
             raise InvalidArgument(f"as_of must be a version from 0 or a datetime, not {as_of!r}")
         return as_of
 
-    async def _page(self, records: object, until: int) -> list[VersionedRecord]:
-        """The next records of ``read_key``, up to the version ``until``."""
-        page = await self._calls.page(records)
+    async def page(self, cursor: KeyCursor, until: int = MAX_VERSION) -> list[VersionedRecord]:
+        """The next records of ``cursor``, up to the version ``until``. Raises Overtaken."""
+        if cursor.next is None:
+            return []
+        page = [*starmap(decoded, await self._calls.result(self._reads.next_records(cursor)))]
         if page and page[-1].version > until:
             return [record for record in page if record.version <= until]
         return page
@@ -214,17 +219,24 @@ class States(Generic[S]):
         The newest records are read first. They are all of a stream that is too short for a stored
         snapshot. Of a longer one, they are usually all that follow the snapshot.
         """
-        log = self._store._log
         if self._stored is not None:
             count = min(self._snapshot_every, _MAX_TAIL_RECORDS)
-            tail = await self._calls.result(log._tail(key, count))
+            tail = await self._calls.result(self._reads.tail(key, count))
             if tail.is_whole and len(tail.records) < count:
                 return await self._advanced(None, tail.records)
             stored = await self._read_stored(key)
             if stored and (current := await self._continued(key, stored, tail.records)):
                 return current
-        records = log.read_key(key)
-        return await self._advanced(None, await self._calls.page(records), records)
+        return await self._replayed(key, MAX_VERSION)
+
+    async def _replayed(self, key: bytes, until: int) -> Snapshot | None:
+        """The state after the events up to the version ``until``, without any snapshot."""
+        while True:
+            cursor = KeyCursor(key)
+            try:
+                return await self._advanced(None, await self.page(cursor, until), cursor, until)
+            except Overtaken:
+                continue
 
     async def _continued(
         self, key: bytes, base: Snapshot, tail: Sequence[VersionedRecord] = ()
@@ -234,9 +246,6 @@ class States(Generic[S]):
         Args:
             tail: the newest records of the stream, if they were just read.
         """
-        log = self._store._log
-        if not await self._begins_with(key, base):
-            return None
         if base.keys:
             checked = await self._calls.blocking(self._with_checked_keys, base)
             if checked is None:
@@ -247,17 +256,22 @@ class States(Generic[S]):
             page = [record for record in tail if record.version >= base.last.version]
             rest = None
         else:
-            rest = log.read_key(key, base.last.version)
-            page = await self._calls.page(rest)
+            rest = KeyCursor(key, base.last.version)
+            page = await self.page(rest)
         if not page or Anchor.of(page[0]) != base.last:
             return None
-        return await self._advanced(base, page[1:], rest)
+        if await self._first_version(key) != base.first:
+            return None
+        try:
+            return await self._advanced(base, page[1:], rest)
+        except Overtaken:
+            return None
 
-    async def _begins_with(self, key: bytes, snapshot: Snapshot) -> bool:
-        """Whether the stream still has the first record of ``snapshot``."""
-        oldest = await self._calls.result(self._store._log._oldest(key))
+    async def _first_version(self, key: bytes) -> int | None:
+        """The version at which the events of a stream begin. None: it has no records."""
+        oldest = await self._calls.result(self._reads.first(key))
         # If the oldest record is the deletion of the stream, its events begin one version later.
-        return oldest is not None and oldest.version + oldest.is_tombstone == snapshot.first
+        return None if oldest is None else oldest.version + (oldest.value is None)
 
     def _with_checked_keys(self, snapshot: Snapshot) -> Snapshot | None:
         """Return None if a subject key was forgotten or restored since the fold. Blocks."""
@@ -274,14 +288,14 @@ class States(Generic[S]):
         self,
         base: Snapshot | None,
         page: list[VersionedRecord],
-        rest: object = None,
+        rest: KeyCursor | None = None,
         until: int = MAX_VERSION,
     ) -> Snapshot | None:
         """Fold further records into ``base``. Returns None if the last one deletes the stream.
 
         Args:
             page: the next records.
-            rest: the iterator of ``read_key`` with the records after ``page``, if there are any.
+            rest: has the records after ``page``, if there are any. It may raise Overtaken.
             until: the last version to take from ``rest``.
         """
         if not page:
@@ -292,26 +306,18 @@ class States(Generic[S]):
             first = last.version
             keys: Mapping[UsedKey, bool] = {}
             unsaved = 0
-            next_version: int | None = first
         else:
             first = base.first
             keys = base.keys
             unsaved = base.unsaved
-            next_version = base.last.version + 1
         new_keys: dict[UsedKey, bool] = {}
         count = None if base is None else base.forgotten_count
         while page:
             chosen: list[VersionedRecord] = []
             for last in page:
-                if last.version != next_version:
-                    # The stream begins again: after a deletion, or a truncation during this read.
-                    state = self.copy_of(None)
-                    keys, new_keys = {}, {}
-                    chosen = []
-                    first = last.version
-                # A record without a value deletes the stream, so no version continues it.
-                next_version = None if last.value is None else last.version + 1
-                if is_event(last, self._store._types):
+                if last.value is None:
+                    first = last.version + 1  # only the oldest record can be a deletion
+                elif is_event(last, self._store._types):
                     chosen.append(last)
             if used := used_keys(chosen):
                 if not keys and not new_keys:
@@ -325,7 +331,7 @@ class States(Generic[S]):
                 events = events_of(self._store._types, chosen)
             state = self.folded(state, events)
             unsaved += len(page)
-            page = [] if rest is None or last.version == until else await self._page(rest, until)
+            page = [] if rest is None or last.version == until else await self.page(rest, until)
         if last.value is None:
             return None
         if new_keys:
@@ -390,7 +396,7 @@ class States(Generic[S]):
             if data:
                 await self._calls.result(stored.put(key, self._name, data))
                 # A deletion since the read has not found this copy of its events.
-                if not await self._begins_with(key, snapshot):
+                if await self._first_version(key) != snapshot.first:
                     await self._calls.result(stored.drop(key))
         return snapshot
 

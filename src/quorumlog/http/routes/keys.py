@@ -44,6 +44,7 @@ from quorumlog.http.schemas import (
     nullable,
     object_of,
 )
+from quorumlog.log.key_index import paging
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol.partitioning import partition_of_key
@@ -148,9 +149,12 @@ async def read_key(call: Call) -> object:
     key = call[_KEY]
     layout = await call.identify(topic)
     await call.reserve()
-    records, next_version, _ = await call.pages.records_of_key(
-        topic, key, call[_FROM_VERSION], call[_REVERSE], call[LIMIT], 0, text_of(layout.id)
+    cursor = paging.KeyCursor(
+        key, call[_FROM_VERSION], reverse=call[_REVERSE], first_count=call[LIMIT], is_whole=False
     )
+    reads = call.pages.key_reads(topic, text_of(layout.id))
+    records = await reads.next_records(cursor)
+    next_version = None if cursor.next is None else cursor.next.version
     page = Page(call[LIMIT])
     partition = partition_of_key(key, layout.partitions)
     for versioned in starmap(decoded, records):

@@ -15,26 +15,24 @@ a short program would never reach an interval, so it does this work before it st
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple
 
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
-from quorumlog.client.transport import Peeked
 from quorumlog.errors import QuorumlogError
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.net.local_calls import FrameDecoder, Link
-from quorumlog.protocol._pb.quorumlog_pb2 import ReadKeyRequest
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.tasks import start_task
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import MAX_VERSION
 
 _log = get_logger(__name__)
 
@@ -243,29 +241,30 @@ class _CheckedSession(Session):
         else:
             self._give_up(self._opened)
 
-    def peek_key(self, request: ReadKeyRequest) -> Peeked | None:
+    def peek_key(
+        self, topic: str, partition: int, topic_id: TopicId, read: KeyRead, seen: Sequence[int]
+    ) -> RecordPage | None:
         """Implement ``AddressedConnector.peek_key`` for a node that has the lock of a directory.
         This runs in the program's thread (docs/design/embedded.md). Raises HistoryLost."""
         node = self._opened.node
         has_rules = not node.services.gate.is_open or node.services.tenants.rates.are_set
         if self.watch is None or has_rules or self.ended.is_set():
             return None
-        first = MAX_VERSION if request.reverse else 0
         try:
             page = node.core.broker.peek_key(
-                request.topic,
-                request.partition,
-                request.key,
-                request.version if request.HasField("version") else first,
-                reverse=request.reverse,
-                max_records=request.max_records,
-                min_offset=request.min_offset,
-                topic_id=TopicId(request.topic_id),
-                seen_offsets=request.seen_offsets,
+                topic,
+                partition,
+                read.key,
+                read.version,
+                reverse=read.reverse,
+                max_records=read.max_records,
+                min_offset=read.min_offset,
+                topic_id=topic_id,
+                seen_offsets=seen,
             )
         except WouldBlock:
             return None
-        return (page.records, page.has_more) if self.watch.is_in_place() else None
+        return RecordPage(page.records, page.has_more) if self.watch.is_in_place() else None
 
 
 def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEventLoop) -> None:

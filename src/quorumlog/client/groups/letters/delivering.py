@@ -27,7 +27,7 @@ from quorumlog.protocol.deleted_events import can_delete_events, is_deleted_even
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.group_letters import origin_in
 from quorumlog.protocol.job_headers import ORIGIN_VERSION
-from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.protocol.topic_id import first_group_of
 from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
@@ -256,21 +256,11 @@ class Redeliveries:
 
     async def _version(self, owned: Owned, record: ConsumedRecord, known: int) -> int | None:
         """The version of an event, which earlier releases have not stored. None: it is deleted."""
+        from quorumlog.log.key_index.key_reads import AsyncKeyReads
+
         services, topic_id = self._services, owned.reader.topic_id
-        page = (
-            await services.keyed_calls()
-            .in_partition(record.partition)
-            .read(
-                record.topic,
-                record.key or b"",
-                version=0,
-                reverse=False,
-                max_records=1,
-                min_offset=record.offset,
-                topic_id=text_of(topic_id),
-            )
-        )
-        following = page.records[0] if page.encoded else None
+        read = partial(services.keyed_calls().reads.read, record.topic, record.partition, topic_id)
+        following = await AsyncKeyReads(read).first(record.key or b"", min_offset=record.offset)
         if following is not None and following.offset == record.offset:
             return following.version
         if record.value is None:
