@@ -669,6 +669,7 @@ class GroupHost:
         group = replica.group
 
         async def quarantine() -> None:
+            await self._discard_derived(group)
             start_resync = partial(self._files.start_resync, group, OUTDATED, is_outdated=True)
             path = await self.executor.run(start_resync)
             _log.error("outdated_log_set_aside", group=group, path=path)
@@ -687,6 +688,7 @@ class GroupHost:
         else:
             end = _end_of(closed)
         is_outdated = closed is not None and closed.log.loss is not None
+        await self._discard_derived(group)
         quarantined = await self.executor.run(
             partial(start_resync, is_outdated=is_outdated, former_end=end)
         )
@@ -694,6 +696,15 @@ class GroupHost:
             _log.error("missing_log_replaced", group=group, error=error.damage)
         else:
             _log.error("damaged_log_set_aside", group=group, path=quarantined, error=error.damage)
+
+    async def _discard_derived(self, group: RaftGroupId) -> None:
+        """The next log may have fewer records in the same batches, after compaction or a loss."""
+        contents = self.log_contents()
+        if contents is not None and group != METADATA_GROUP:
+            try:
+                await contents.discard_derived(group)
+            except OSError as error:
+                raise StorageError(f"the key index cannot be removed: {error}") from error
 
     async def _reopen(self, group: RaftGroupId, carried: StateSnapshot | None) -> None:
         await self._open_or_resync(group, self._specs[group], carried)

@@ -96,6 +96,23 @@ async def test_a_replica_takes_the_batch_of_one_that_has_compacted_further(offse
         assert len(records) == 1
 
 
+@simulated
+async def test_a_replica_that_gives_up_its_log_gives_up_its_key_index():
+    async with Damaged() as cluster:
+        await cluster.writers(key_index=True)
+        await cluster.write(*HISTORY)
+        cluster.pause_cleaning("c")
+        await cluster.configure(**COMPACTED)
+        await cluster.wait(4)
+        replica = cluster.replica("c")
+        error = Corrupt(replica.log.directory, 0, "", "")
+        cluster.nodes["c"].host.restore_or_resync(replica, error)
+        await cluster.wait(5)
+        assert values_of(cluster.stored("c")) == NEWEST
+        index = cluster.nodes["c"].controller.key_indexes[replica.group]
+        assert await index.truncation(b"c", 2) is None  # it has no entries of the older records
+
+
 async def with_many_segments(cluster, **config):
     await cluster.writers(**config)
     values = [b"%d" % number + bytes(3000) for number in range(40)]
