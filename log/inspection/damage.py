@@ -59,6 +59,8 @@ class Flaw(StrEnum):
     """A segment that does not match its neighbours."""
     INDEX = "index"
     """A sparse index file. It is rebuilt when it is needed."""
+    KEY_INDEX = "key-index"
+    """The key index is corrupt, or differs from the log. A repair removes it."""
     HARD_STATE = "hard-state"
     JOURNAL = "journal"
     """The journal of a node is damaged, missing or outdated."""

@@ -6,7 +6,7 @@ the new file is complete and synced before it counts. From then on, the next ope
 place.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from threading import Event
@@ -18,10 +18,11 @@ from quorumlog.errors import DiskFull, InvariantViolation, LogLocked, StorageErr
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.hard_state import HardStateFile
-from quorumlog.log.inspection.damage import Point
+from quorumlog.log.inspection.damage import Flaw, Point
 from quorumlog.log.inspection.dump import batches_of
 from quorumlog.log.inspection.find_logs import is_locked, locks_of
 from quorumlog.log.inspection.inventory import MISPLACED_SUFFIX
+from quorumlog.log.inspection.key_index_check import check_key_index, index_files_of
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.quarantine import Quarantine
 from quorumlog.log.inspection.repair_actions import (
@@ -32,6 +33,8 @@ from quorumlog.log.inspection.repair_actions import (
     Place,
     Plan,
     RebuildIndex,
+    Reinstate,
+    RemoveKeyIndex,
     RenewHardState,
     Rewrite,
     Settle,
@@ -101,7 +104,26 @@ def plan(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None) 
     verified = verify_log(disk, directory, ring=ring)
     if verified.report.is_open:
         raise in_use(directory)
-    return plan_repair(verified, clock.wall_ms(), has_keys=ring is not None)
+    made = plan_repair(verified, clock.wall_ms(), has_keys=ring is not None)
+    made.actions[:0] = plan_key_index(disk, directory, verified.report, made.actions, ring)
+    return made
+
+
+def plan_key_index(
+    disk: Disk, directory: str, report: LogReport, actions: Sequence[Action], ring: KeyRing | None
+) -> list[RemoveKeyIndex]:
+    """The removal of the key index, if it is wrong now or after ``actions``. It has to come before
+    them, so that no crash leaves the old index beside the new log."""
+    if not index_files_of(disk, directory).exists():
+        return []
+    if any(action.lost or isinstance(action, Reinstate) for action in actions):
+        why = "the records of the log change"
+    elif any(each.flaw is Flaw.KEY_INDEX for each in check_key_index(disk, report, ring)):
+        why = "it is corrupt or differs from the log"
+    else:
+        return []
+    sentence = f"remove the key index, because {why}: the next open builds it again"
+    return [RemoveKeyIndex(sentence, directory)]
 
 
 def repair(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None) -> RepairReport:
@@ -182,6 +204,9 @@ class LogRepair:
             now_ms = self._clock.wall_ms()
             todo = plan_repair(verified, now_ms, copies, has_keys=self._ring is not None)
             report.refusals = todo.refusals
+            todo.actions[:0] = plan_key_index(
+                self._disk, self._directory, verified.report, todo.actions, self._ring
+            )
             if not todo.actions:
                 return
             for action in todo.actions:
@@ -218,6 +243,8 @@ class LogRepair:
                 self._write_mark(action)
             case RebuildIndex():
                 self._rebuild_index(action)
+            case RemoveKeyIndex():
+                index_files_of(self._disk, action.path).remove()
             case RenewHardState():
                 self._renew_hard_state(action)
             case Rewrite():

@@ -89,6 +89,11 @@ class RebuildIndex(Action):
 
 
 @dataclass(frozen=True, slots=True)
+class RemoveKeyIndex(Action):
+    """Remove the key index of the log at ``path``. The next open builds it again."""
+
+
+@dataclass(frozen=True, slots=True)
 class RenewHardState(Action):
     """Store term and vote again, over the damaged slot. ``is_lost``: no slot has them."""
 

@@ -1,7 +1,8 @@
 """Reads all data of a log, or of all logs of a node, and reports what is wrong.
 
 Changes nothing, and handles any damage. Memory is limited to 1 MiB of a segment at a time, its
-sparse index, ``MAX_FINDINGS`` findings per log, and the journal of one node.
+sparse index, ``MAX_FINDINGS`` findings per log, the journal of one node, and about what a key index
+needs while it serves.
 """
 
 from contextlib import suppress
@@ -11,6 +12,7 @@ from quorumlog.log.inspection.damage import Finding, Flaw, Severity
 from quorumlog.log.inspection.examined import Progress
 from quorumlog.log.inspection.find_logs import find_logs, is_locked
 from quorumlog.log.inspection.journal_check import examine_journal
+from quorumlog.log.inspection.key_index_check import check_key_index
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.log_walk import OPEN_ATTEMPTS, LogWalk
 from quorumlog.log.journal.beside_node import place_of
@@ -70,6 +72,9 @@ def verify(
                 journal.add_to(verified, reader, with_records=with_records)
             report = verified.report
             report.add(_locked(report))
+            report.add(
+                check_key_index(disk, report, ring, with_records=with_records, progress=progress)
+            )
             reports.append(report)
     return [*reports, *of_journals]
 
@@ -94,7 +99,8 @@ def verify_log(
     progress: Progress = lambda size_bytes: None,
     is_mine: bool = False,
 ) -> Verified:
-    """Verify the files of the one log in ``directory``. Arguments and errors as :func:`verify`.
+    """Verify the files of the one log in ``directory``, without its key index. Arguments and errors
+    as :func:`verify`.
 
     Args:
         is_mine: the caller has locked the log, and does not write it now.

@@ -7,7 +7,7 @@ from quorumlog.log.key_index.index import KeyIndex, OlderRecords
 from quorumlog.log.key_index.store import Conversion, KeyStore, RowBudget
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name
+from quorumlog.log.segments.paths import CONVERSION_NAME, KEY_INDEX_NAME, is_run_name, parent_of
 from quorumlog.ports import Disk
 
 
@@ -93,11 +93,14 @@ class IndexFiles:
                 self._disk.remove(self.sqlite + suffix)
 
     def remove(self) -> None:
+        """Durable on return, because the caller may change the log next."""
         self._remove_sqlite()
         for name in self._run_names():
             self._disk.remove(f"{self.runs}/{name}")
         if self.runs != self._root and self._disk.exists(self.runs):
             self._disk.remove_directory(self.runs)
+        if self._disk.exists(parent := parent_of(self.sqlite)):
+            self._disk.sync_directory(parent)
 
     def size_bytes(self) -> int:
         size_bytes = 0

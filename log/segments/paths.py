@@ -17,6 +17,8 @@ LIST_NAME: Final = "segments.list"
 LOCK_NAME: Final = "lock"
 """The owner of the log, see :mod:`quorumlog.log.ownership`."""
 
+KEY_INDEXES: Final = "key-indexes"
+"""The directory with the key indexes of all replicas, in the data directory of a node."""
 KEY_INDEX_NAME: Final = "keys.sqlite"
 """The key index of an embedded log up to release 0.6, see :mod:`quorumlog.log.key_index.files`."""
 CONVERSION_NAME: Final = "keys.converted-from"

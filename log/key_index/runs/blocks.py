@@ -39,6 +39,10 @@ _SYNC_BYTES: Final = 4 * 1024 * 1024
 """One sync of a whole large file would delay the flushes of the log."""
 
 
+class LockedRun(DamagedIndex):
+    """The key of a run is not in the ring. With that key, the run may be intact."""
+
+
 def key_for_new_files(keys: "KeyRing | None") -> str:
     """The name of the key, or an empty string. Without an active key, old segments may still be
     encrypted, and the index tells about their records."""
@@ -91,7 +95,9 @@ def _check_of(
         return _Checksums(identity)
     key = None if keys is None else keys.key(key_name)
     if key is None:
-        raise DamagedIndex(f"{path} is encrypted with key {key_name!r}, which is not in the ring")
+        # Without a salt the file is not encrypted, and the name of the key is corrupt.
+        error = LockedRun if any(header[-SALT_BYTES:]) else DamagedIndex
+        raise error(f"{path} is encrypted with key {key_name!r}, which is not in the ring")
     return _Cipher(identity, key)
 
 

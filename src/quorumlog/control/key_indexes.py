@@ -14,6 +14,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.files import IndexFiles
 from quorumlog.log.key_index.store import Conversion, DamagedIndex, KeyStore, RowBudget
 from quorumlog.log.segments.disk_errors import lacks_space, without_advice
+from quorumlog.log.segments.paths import KEY_INDEXES
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
@@ -29,9 +30,6 @@ if TYPE_CHECKING:
     from quorumlog.partition.position_files import PositionFiles
 
 _log = get_logger(__name__)
-
-KEY_INDEXES: Final = "key-indexes"
-"""The directory of the stores, in the data directory of a node."""
 
 _FOLLOW_S: Final = 1.0
 """How often the indexes follow their logs. Reads by key do not wait for that."""

@@ -30,13 +30,21 @@ from quorumlog.log.hard_state import HardState, HardStateFile, read_hard_state
 from quorumlog.log.inspection.damage import ORIGIN, Point, Severity, Span
 from quorumlog.log.inspection.find_logs import is_locked
 from quorumlog.log.inspection.inventory import Inventory
+from quorumlog.log.inspection.key_index_check import index_files_of
 from quorumlog.log.inspection.log_report import LogReport, Verified
-from quorumlog.log.inspection.repair import LogRepair, RepairReport, in_use, repairing
+from quorumlog.log.inspection.repair import (
+    LogRepair,
+    RepairReport,
+    in_use,
+    plan_key_index,
+    repairing,
+)
 from quorumlog.log.inspection.repair_actions import (
     Action,
     GiveUpEnd,
     RebuildMetadata,
     Reinstate,
+    RemoveKeyIndex,
     RenewHardState,
     describe_loss,
 )
@@ -116,6 +124,10 @@ class ReplicaRepair:
             return planned
         own = [each for each in planned.actions if _is_of_the_node(each)]
         self._disk.make_directory(self._directory)
+        removals = [each for each in planned.actions if isinstance(each, RemoveKeyIndex)]
+        if removals:
+            with repairing(self._disk, self._directory, self._clock, self._keys):
+                index_files_of(self._disk, self._directory).remove()
         if self._is_last_resort and marker_of_loss(self._disk, self._directory) is not None:
             # It finds the replica by the marker, which is removed below.
             journal = JournalRepair(self._disk, self._node.groups, self._clock, self._keys)
@@ -127,6 +139,7 @@ class ReplicaRepair:
             self._files = self._directory
         with repairing(self._disk, self._directory, self._clock, self._keys) as work:
             work.report.name = planned.name
+            work.report.actions += removals
             self._carry_out(work, own, copies)
             if copies is Copies.SEVERAL:
                 work.report.refusals = planned.refusals or work.report.refusals
@@ -174,6 +187,9 @@ class ReplicaRepair:
                 if self._files != self._directory:
                     self._files, plan.actions = self._directory, []
         report.actions += plan.actions
+        report.actions[:0] = plan_key_index(
+            disk, self._directory, verified.report, report.actions, self._keys
+        )
         report.refusals, report.is_partial = (
             self._with_advice(plan.refusals, copies),
             plan.is_partial,
