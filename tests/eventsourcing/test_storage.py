@@ -22,6 +22,7 @@ from structlog.testing import capture_logs
 import quorumlog
 from quorumlog.eventsourcing import QuorumlogFactory
 from quorumlog.eventstore import NewEvent
+from support.overtaken_reads import changing
 
 pytestmark = pytest.mark.usefixtures("on_disk")
 
@@ -49,6 +50,16 @@ def test_an_event_store_can_read_the_events(factory, tmp_path):
     with quorumlog.open_event_store(tmp_path / "stored_events") as store:
         (found,) = store.read_all()
     assert (found.stream, found.type, found.data) == (str(order), "shop:Order.Placed", {})
+
+
+def test_a_selection_that_a_truncation_overtakes_is_read_again(factory):
+    async def truncate():
+        recorder._log.truncate_key(b"order-1", 5)
+
+    recorder = factory.application_recorder()
+    recorder.insert_events([event("order-1", version) for version in range(1, 8)])
+    with changing(recorder, 1, truncate):
+        assert versions(recorder.select_events("order-1")) == [6, 7]
 
 
 def test_an_event_store_can_append_and_delete_events(factory, tmp_path):

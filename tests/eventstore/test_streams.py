@@ -304,3 +304,74 @@ def test_compaction_removes_deleted_events_and_no_others(open_store: Callable[..
         # The thread of the log has not compacted it yet.
         store.append("other", event("more"))
     assert data_of(store.read_all(prefix="kept")) == data_of(store.load("kept")) == [*range(10)]
+
+
+def test_the_version_of_a_stream_is_that_of_a_load(store: Any) -> None:
+    def version() -> Any:
+        assert store.version("a") == store.load("a").version
+        return store.version("a")
+
+    assert version() is ABSENT
+    store.append("a", event(0), event(1))
+    store.append("b", event(0))
+    store.truncate("a", 9)
+    assert version() == 1
+    store.delete("a")
+    assert version() is ABSENT
+    store.append("a", event(3))
+    assert version() == 3
+    with pytest.raises(InvalidArgument, match="name of a stream"):
+        store.version("")
+
+
+def test_a_limit_counts_the_events_that_a_read_returns(store: Any) -> None:
+    store.append("a", event("deleted"))
+    store.delete("a")
+    store.append("a", *(event(number, timestamp=10**12 + number) for number in range(80)))
+    for limit in (0, 1, 33, 80, 5000):
+        assert data_of(store.read("a", limit=limit)) == list(range(80))[:limit]
+        assert data_of(store.read("a", reverse=True, limit=limit)) == list(range(80))[::-1][:limit]
+    assert data_of(store.read("a", 12, limit=2)) == [10, 11]
+    assert data_of(store.read("a", since=10**12 + 70, limit=2)) == [70, 71]
+    for wrong in (-1, 1.5, "1"):
+        with pytest.raises(InvalidArgument, match="limit must be a number from 0"):
+            store.read("a", limit=wrong)
+
+
+@pytest.mark.parametrize("limit", [1, 150, 1100])
+def test_a_read_with_a_limit_fetches_little_more(limit: int) -> None:
+    def counted(read: Any) -> Any:
+        page = store._log._read_page(read)
+        fetched.extend(page.records)
+        return page
+
+    fetched: list[Any] = []
+    with quorumlog.open_event_store(None) as store:
+        store.append("a", *map(event, range(2000)))
+        store._reads._read_page = counted
+        assert len(list(store.read("a", limit=limit))) == limit
+    assert len(fetched) <= limit + 1
+
+
+def test_deleting_a_stream_that_must_be_absent_stores_nothing(store: Any) -> None:
+    assert store.delete("a", expected=ABSENT) is False
+    assert store.append("a", event(0)) == AppendedEvents(0, (0,))
+    with pytest.raises(WrongExpectedVersion) as refused_append:
+        store.append("a", event(1), expected=ABSENT)
+    with pytest.raises(WrongExpectedVersion) as refused:
+        store.delete("a", expected=ABSENT)
+    assert refused.value.failed == refused_append.value.failed
+    assert store.delete("a") is True
+    assert store.delete("a", expected=ABSENT) is False
+    assert store.append("a", event(2)) == AppendedEvents(2, (2,))
+
+
+def test_a_uuid_is_a_correlation_id_like_its_text(store: Any) -> None:
+    request = UUID(int=7)
+    store.append("a", event(0), event(1, correlation_id=request, causation_id=request))
+    store.append("b", event(2, correlation_id=str(request)))
+    found = store.wait_for(correlation_id=request)
+    assert (found.data, found.correlation_id, found.causation_id) == (1, *[str(request)] * 2)
+    assert data_of(store.read_all(correlation_id=request)) == [1, 2]
+    with store.subscribe(2, correlation_id=request) as subscription:
+        assert next(subscription).data == 2

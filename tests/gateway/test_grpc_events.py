@@ -7,6 +7,7 @@ import pytest
 
 from quorumlog.broker.response_memory import Hold
 from quorumlog.eventstore import NewEvent
+from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from support.group_members import send
 from support.plain_calls import reason_of
 from support.waiting import until
@@ -69,6 +70,20 @@ async def test_a_long_stream_comes_in_pages(client, topic, calls):
     await store.delete("a")
     page = await calls("ReadStream", topic=topic, stream="a")
     assert (len(page.events), page.version) == (0, -1)
+
+
+async def test_a_page_that_a_truncation_overtakes_is_read_again(client, topic, calls, monkeypatch):
+    async def read_and_truncate(reads, cursor):
+        monkeypatch.undo()
+        records = await reads.next_records(cursor)
+        await store.truncate("a", 298)
+        return records
+
+    store = client.event_store(topic)
+    await store.append("a", *(NewEvent(number, "moved") for number in range(300)))
+    monkeypatch.setattr(AsyncKeyReads, "next_records", read_and_truncate)
+    page = await calls("ReadStream", topic=topic, stream="a")
+    assert ([each.version for each in page.events], page.version) == ([298, 299], 299)
 
 
 @pytest.mark.parametrize("chosen", [{"stream": "a"}, {"prefix": "a"}, {"types": ["a"]}])

@@ -13,7 +13,15 @@ from quorumlog.eventstore import NewEvent
 from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
 from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, source_of
+from support.overtaken_reads import check_all_reads
+from upgrade.release import (
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_6,
+    RELEASE_0_7,
+    source_of,
+)
 
 
 @contextmanager
@@ -128,3 +136,11 @@ async def test_a_filter_by_correlation_id_is_never_ignored_with_a_node_of_releas
             request = ReadEventsRequest(topic="events", correlation_id="7")
             with pytest.raises(grpc.aio.AioRpcError, match="field"):
                 await EventServiceStub(channel).ReadEvents(request).read()
+
+
+@pytest.mark.slow
+async def test_no_read_is_torn_with_a_node_that_does_not_name_the_end_of_a_stream(tmp_path):
+    listen = free_address()
+    with _running(tmp_path, listen, free_address(), RELEASE_0_7):
+        async with AsyncClient(listen) as client:
+            await check_all_reads(client.event_store("events"))

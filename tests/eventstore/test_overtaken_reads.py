@@ -1,0 +1,105 @@
+"""A read beside a truncation or a deletion returns a state that the stream once had."""
+
+import asyncio
+
+import pytest
+
+import quorumlog
+from quorumlog import Closed, OffsetOutOfRange
+from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore.aggregates.calls import finish
+from support.cluster_backups import at_a_site
+from support.overtaken_reads import CHANGES, READS, changing, check_all_reads, check_read, noted
+
+ADDRESSES = ["memory:", "file:{}?exclusive=1", "file:{}"]
+
+
+def numbered(count):
+    return [NewEvent(number, "counted") for number in range(count)]
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("read", READS)
+def test_a_bare_store(read, change, tmp_path):
+    with quorumlog.open_event_store(tmp_path) as store:
+        finish(check_read(store, read, change))
+
+
+@pytest.mark.long
+async def test_a_bare_store_for_asyncio(tmp_path):
+    async with await quorumlog.open_event_store_async(tmp_path) as store:
+        await check_all_reads(store)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("address", ADDRESSES)
+def test_the_store_of_a_client(address, tmp_path):
+    with quorumlog.connect(address.format(tmp_path)) as client:
+        finish(check_all_reads(client.event_store("events")))
+
+
+@pytest.mark.long
+async def test_the_store_of_a_client_for_asyncio():
+    async with quorumlog.connect_async("memory:") as client:
+        await check_all_reads(client.event_store("events"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", CHANGES)
+@at_a_site(has_bucket=True)
+async def test_a_short_stream_in_object_storage_has_several_pages(site, change):
+    await site.client.create_topic("events", config={"key_index": True, "local_retention_ms": 1})
+    await check_read(site.client.event_store("events"), "load", change, lambda: asyncio.sleep(5))
+
+
+def test_an_overtaken_read_says_where_the_stream_begins_and_stays_failed(store):
+    store.append("a", *numbered(300))
+    events = store.read("a")
+    assert next(events).version == 0
+    store.truncate("a", 290)
+    read = []
+    with pytest.raises(OffsetOutOfRange, match="read the stream again") as raised:
+        read.extend(event.version for event in events)
+    assert read == list(range(1, 100))
+    assert (raised.value.offset, raised.value.start, raised.value.end) == (100, 290, 300)
+    with pytest.raises(Closed):
+        next(events)
+
+
+def test_a_read_ends_where_the_stream_ended_at_its_first_page(store):
+    store.append("a", *numbered(300))
+    events = store.read("a")
+    next(events)
+    store.truncate("a", 50)
+    store.append("a", *numbered(1))
+    assert [event.version for event in events] == list(range(1, 300))
+
+
+def test_a_reverse_read_ends_with_what_remains(store):
+    store.append("a", *numbered(300))
+    events = store.read("a", reverse=True)
+    next(events)
+    store.truncate("a", 150)
+    assert [event.version for event in events] == list(range(298, 149, -1))
+
+
+def test_an_overtaken_state_of_the_past_is_not_found():
+    async def truncate():
+        store.truncate("a", 6)
+
+    with quorumlog.open_event_store(None) as store:
+        store.append("a", *numbered(7))
+        with changing(store, 1, truncate), pytest.raises(quorumlog.NotFound):
+            store.aggregates(list, noted).load("a", as_of=4)
+
+
+def test_the_read_of_a_key_omits_what_was_deleted_meanwhile(client):
+    with quorumlog.open(None, key_index=True) as log:
+        client.create_topic("keys", config={"key_index": True})
+        for target, topic in ((log, ()), (client, ("keys",))):
+            target.append_keyed(*topic, [(b"a", b"")] * 300)
+            records = target.read_key(*topic, b"a")
+            next(records)
+            target.truncate_key(*topic, b"a", 298)
+            versions = [record.version for record in records]
+            assert versions in ([*range(1, 100), 298, 299], [*range(1, 300)])
