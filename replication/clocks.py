@@ -17,7 +17,6 @@ offset  size  field         meaning
 """
 
 import struct
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -32,8 +31,7 @@ _MESSAGE: Final = struct.Struct("<BBQQ")
 _MONOTONIC: Final = struct.Struct("<q")
 
 
-@dataclass(frozen=True, slots=True)
-class ClockMessage:
+class ClockMessage(NamedTuple):
     """A question for the time of a node, or its answer with the same ``token``."""
 
     is_answer: bool
@@ -79,8 +77,7 @@ class ClockTrust(Enum):
     """It disagrees with a majority. Of two nodes that disagree, both are disputed."""
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterTime:
+class ClusterTime(NamedTuple):
     """The time according to the known wall clocks; see :meth:`ClockOffsets.cluster_time`."""
 
     wall_ms: int

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.errors import Corrupt, ForeignLog, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Batch, Kind
@@ -63,8 +63,7 @@ _ANY_INDEX: Final = (1 << 64) - 1
 _log = get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class OpenedFiles:
+class OpenedFiles(NamedTuple):
     """The files of a group. ``recovering``: the replica lost its log, and does not have all of it
     again. ``removed_at``: it lost the log because it was removed from the group, which has
     committed everything through this index without it. ``former_end``: see ``start_resync``."""

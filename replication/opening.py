@@ -15,8 +15,8 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 from quorumlog.errors import Closed, Corrupt, StorageError
 from quorumlog.log.log import Log, LogConfig
@@ -50,8 +50,7 @@ from quorumlog.runtime.disk_reads import DiskReads
 from quorumlog.types import Index, NodeId, RaftGroupId
 
 
-@dataclass(frozen=True, slots=True)
-class GroupSpec:
+class GroupSpec(NamedTuple):
     """The arguments with which a group was opened. They are needed to open it again."""
 
     members: Members
@@ -145,7 +144,7 @@ class Opener:
             opened = await finish(opening, taken.append)
             if opened.recovering and spec.members.voting == (self._node_id,):
                 settle = partial(self._files.journal.settle_only_copy, group)
-                opened = replace(opened, recovering=not await self._executor.run(settle))
+                opened = opened._replace(recovering=not await self._executor.run(settle))
             found, members, configurations = await self._read(
                 group, spec, opened.log, machine_state
             )

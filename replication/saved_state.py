@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, ProtocolError, StorageError
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, size_of
@@ -336,8 +336,7 @@ class MachineState:
     state: StateSnapshot | None
 
 
-@dataclass(frozen=True, slots=True)
-class FoundStates:
+class FoundStates(NamedTuple):
     """The saved states with which a replica opens. ``restored`` is the state that the state machine
     has, ``pending_state`` the one that it will get."""
 

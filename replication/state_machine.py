@@ -1,15 +1,13 @@
 """The state machine of a Raft group: a deterministic function of the committed batches."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import Final, Protocol, runtime_checkable
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.types import Index, Offset
 
 
-@dataclass(frozen=True, slots=True)
-class LogStart:
+class LogStart(NamedTuple):
     """The start of a group's log. Neither number ever decreases.
 
     Attributes:

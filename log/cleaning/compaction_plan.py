@@ -108,8 +108,7 @@ class CleanableSegment(SegmentExtent, Protocol):
     def is_active(self) -> bool: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Horizon:
+class Horizon(NamedTuple):
     """Since ``since_ms``, no older records exist for the tombstones before ``offset``. 0: no
     tombstones."""
 
@@ -120,8 +119,7 @@ class Horizon:
 NO_HORIZON: Final = Horizon(Offset(0), 0)
 
 
-@dataclass(frozen=True, slots=True)
-class CleanState:
+class CleanState(NamedTuple):
     """What the mark of a segment says about compaction."""
 
     cleaned_to: Offset

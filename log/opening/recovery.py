@@ -15,7 +15,7 @@ before the next segment was created.
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import Corrupt, IncompleteLog, UnusableDirectory
 from quorumlog.log.config import LogConfig
@@ -90,8 +90,7 @@ class RecoveryReport:
     was_created: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Recovered:
+class Recovered(NamedTuple):
     """The state of an opened log: its segments, its end, and the open file of the last segment."""
 
     segments: list[Segment]
@@ -168,7 +167,7 @@ def recover(
             was_emptied=was_emptied,
             was_created=is_new,
         )
-        return replace(found, report=report)
+        return found._replace(report=report)
     except (PermissionError, NotADirectoryError, FileExistsError, IsADirectoryError) as error:
         raise UnusableDirectory(
             f"{directory} cannot be used: {error.strerror or error}; it must be a directory that "

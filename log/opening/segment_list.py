@@ -23,9 +23,8 @@ import sys
 from array import array
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -48,8 +47,7 @@ _ENTRY_BYTES: Final = 24
 _MAX_BYTES: Final = 1 << 30
 
 
-@dataclass(frozen=True, slots=True)
-class Listed:
+class Listed(NamedTuple):
     """The contents of the list, see the table above. Missing fields are zero or empty."""
 
     durable_index: int = 0

@@ -12,10 +12,9 @@ majority has followed it.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvariantViolation, Unavailable
 from quorumlog.log.format.batch import Batch, size_of
@@ -46,8 +45,7 @@ class Responses(IntEnum):
     """A follower does not respond although it was asked again."""
 
 
-@dataclass(frozen=True, slots=True)
-class ColdRead:
+class ColdRead(NamedTuple):
     """Batches for a follower that are not in memory any more. The driver has to read them from
     disk."""
 

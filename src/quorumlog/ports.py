@@ -91,8 +91,7 @@ class Lock(Protocol):
     def release(self) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Space:
+class Space(NamedTuple):
     """The size of a file system, and the space in it that this process can still use."""
 
     total_bytes: int

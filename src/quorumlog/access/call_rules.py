@@ -17,9 +17,8 @@ The Kafka port uses this module too. Its CreateTopics takes its needs from the r
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorumlog.access import costs, denials
 from quorumlog.access.denials import EVENTS, Allows
@@ -76,8 +75,7 @@ class Callers(Enum):
     NODES = "nodes"
 
 
-@dataclass(frozen=True, slots=True)
-class CallRule:
+class CallRule(NamedTuple):
     """The permissions that one method requires, and how the node treats its calls.
 
     Attributes:

@@ -8,7 +8,6 @@ permissions. *Metadata* here means the headers of a gRPC call.
 import hmac
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from math import inf
 from typing import Any, ClassVar, Final, NamedTuple
 from urllib.parse import quote
@@ -37,8 +36,7 @@ _MAX_FORWARDED_CHARACTERS: Final = 512
 metadata."""
 
 
-@dataclass(frozen=True, slots=True)
-class Certificate:
+class Certificate(NamedTuple):
     """What the verified certificate of a caller says."""
 
     subject: str

@@ -131,7 +131,7 @@ class NewCluster:
             voters_index=0,
             level=self.level,
             last_backup=None,
-            deleted=tuple(replace(each, topic=owned(each.topic)) for each in metadata.deleted),
+            deleted=tuple(each._replace(topic=owned(each.topic)) for each in metadata.deleted),
             topics=tuple(map(owned, metadata.topics)),
         )
         if [each.address for each in metadata.nodes] == [LOCAL_ADDRESS]:

@@ -353,7 +353,7 @@ class _Restore:
                 self._take_over(group, topic, cluster, repair)
         # The time for which a deleted topic is kept continues, as times to live do.
         lost_ms = max(self._lost.restore_ms - self._lost.backup_ms, 0)
-        kept = tuple(replace(old, kept_until_ms=old.kept_until_ms + lost_ms) for old in deleted)
+        kept = tuple(old._replace(kept_until_ms=old.kept_until_ms + lost_ms) for old in deleted)
         contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
         cluster.finish(replace(contents, deleted=kept), end, removed)
         restored = RestoredNode(

@@ -13,8 +13,7 @@ A node computes its own limits, for partitions and for the connections of each p
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.metadata._pb import metadata_pb2
@@ -52,8 +51,7 @@ def descriptors_of(config: TopicConfig) -> int:
     return DESCRIPTORS_PER_PARTITION + config.key_index * DESCRIPTORS_PER_KEY_INDEX
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionCapacity:
+class PartitionCapacity(NamedTuple):
     """The division of a process's limit of file ``descriptors`` among partitions and ports."""
 
     descriptors: int

@@ -9,8 +9,7 @@ reserved name, so clients do not see it, and it is purged if the restore never e
 """
 
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.metadata._pb import metadata_pb2
@@ -24,8 +23,7 @@ MAX_KEPT: Final = 1000
 """Topics. Beyond this number, or beyond ``MAX_PARTITIONS``, the oldest ones are purged."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeletedTopic:
+class DeletedTopic(NamedTuple):
     """A deleted topic that is kept until the wall time ``kept_until_ms``.
 
     The replicas of its partitions are closed, and stay on their disks.

@@ -27,7 +27,7 @@ def describe(contents: Contents) -> bytes:
         level=contents.level and min(contents.level, DESCRIBED_LEVEL),
         settings=_without_later(contents.settings, "SetCluster"),
         topics=tuple(map(_described, contents.topics)),
-        deleted=tuple(replace(each, topic=_described(each.topic)) for each in contents.deleted),
+        deleted=tuple(each._replace(topic=_described(each.topic)) for each in contents.deleted),
     )
     return encode(described)
 

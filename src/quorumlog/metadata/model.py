@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.metadata._pb import metadata_pb2
@@ -127,8 +127,7 @@ class Topic:
         return self.partitions[number]
 
 
-@dataclass(frozen=True, slots=True)
-class LastBackup:
+class LastBackup(NamedTuple):
     """The newest backup of the cluster. The fields are those of the command ``NoteBackup``."""
 
     time_ms: int

@@ -147,7 +147,7 @@ def encode(contents: Contents) -> bytes:
     if contents.restored is not None:
         tree["restored"] = astuple(contents.restored)
     if contents.last_backup is not None:
-        tree["last_backup"] = astuple(contents.last_backup)
+        tree["last_backup"] = tuple(contents.last_backup)
     if contents.deleted:
         tree["deleted"] = [
             [_encode_topic(deleted.topic), deleted.kept_until_ms] for deleted in contents.deleted

@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
@@ -33,8 +33,7 @@ QUICK_TIMEOUT_S: Final = 1.0
 """The time limit for a question that the other node answers from its memory."""
 
 
-@dataclass(frozen=True, slots=True)
-class Unreachable:
+class Unreachable(NamedTuple):
     """The address at which a running node does not answer, and the reason."""
 
     address: str
@@ -61,8 +60,7 @@ class Introduction:
     """Empty before release 0.5."""
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteMethod:
+class RemoteMethod(NamedTuple):
     """What a transport must know of a method. ``path`` is ``/package.Service/Name``."""
 
     path: str

@@ -92,8 +92,7 @@ def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadEx
     return [ThreadExecutor(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 
-@dataclass(frozen=True, slots=True)
-class Resources:
+class Resources(NamedTuple):
     """Everything that the core of a node uses of its computer.
 
     Attributes:

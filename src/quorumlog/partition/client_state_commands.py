@@ -13,8 +13,7 @@ offset  size  field              meaning (little-endian)
 """
 
 import struct
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.batch import Draft, Kind
@@ -26,8 +25,7 @@ _HEAD: Final = struct.Struct("<4sBQ")
 _FENCE, _ADVANCE, _SET, _FORGET, _WITH_RECORDS = 1, 2, 3, 4, 5
 
 
-@dataclass(frozen=True, slots=True)
-class RaiseFence:
+class RaiseFence(NamedTuple):
     """From this place in the log on, appends with an older token than ``token`` are refused."""
 
     token: int
@@ -39,8 +37,7 @@ class RaiseFence:
         return _HEAD.pack(_MAGIC, _FENCE, self.token)
 
 
-@dataclass(frozen=True, slots=True)
-class SetCheckpoint:
+class SetCheckpoint(NamedTuple):
     """The command that stores a checkpoint. ``offset`` is the next record to read.
 
     Without ``rewind``, an offset before the present one changes nothing, so a delayed request
@@ -62,8 +59,7 @@ class SetCheckpoint:
         return _HEAD.pack(_MAGIC, what, self.offset) + self.name.encode()
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetCheckpoint:
+class ForgetCheckpoint(NamedTuple):
     """The command that deletes a checkpoint."""
 
     name: str
@@ -75,8 +71,7 @@ class ForgetCheckpoint:
         return _HEAD.pack(_MAGIC, _FORGET, 0) + self.name.encode()
 
 
-@dataclass(frozen=True, slots=True)
-class SetCheckpointWithRecords:
+class SetCheckpointWithRecords(NamedTuple):
     """Sets a checkpoint when the next batch is applied, if that has records or is their gap.
 
     The leader appends this command and the records together. If the records are lost, the next

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import (
     DuplicateSequence,
@@ -42,8 +42,7 @@ KAFKA_SEQUENCES: Final = 1 << 31
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 
 
-@dataclass(frozen=True, slots=True)
-class Duplicate:
+class Duplicate(NamedTuple):
     """The batch is already committed. The fields are those of its first acknowledgement."""
 
     base_offset: int
@@ -57,8 +56,7 @@ class InFlight:
     index: Index
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerMemory:
+class ProducerMemory(NamedTuple):
     """Which batches a table keeps after their records have left the log: the newest
     ``max_batches`` of those that were appended at ``since_ms`` or later."""
 

@@ -23,8 +23,7 @@ stores the bytes adds a checksum.
 """
 
 import struct
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.state_snapshot import STATE_WITH_TRANSACTIONS
@@ -53,8 +52,7 @@ _TABLE_ALONE: Final = b"QLT"
 _HEAD: Final = struct.Struct("<4sQQQ")
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionState:
+class PartitionState(NamedTuple):
     """The contents of a partition's snapshot.
 
     ``producers`` is a producer table as bytes. ``staged`` is a command that waits for the next

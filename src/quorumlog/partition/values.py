@@ -127,8 +127,7 @@ class OffsetInfo(NamedTuple):
     """The offsets that recoveries and repairs have given up."""
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionStatus:
+class PartitionStatus(NamedTuple):
     """A partition as one node knows it. ``exact`` is true if this node is its leader.
 
     A node without a replica returns the preferred leader as a hint, and zeros. ``high_watermark``

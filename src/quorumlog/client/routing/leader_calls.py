@@ -20,7 +20,7 @@ A *topic id* tells a topic from an earlier one with the same name. ``ANY_TOPIC``
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -392,7 +392,7 @@ class LeaderCalls:
             layout = await self.identify(topic, timeout_s)
             self._routes.check(topic, topic_id)
             try:
-                return await work(replace(layout, id=topic_id or layout.id))
+                return await work(layout._replace(id=topic_id or layout.id))
             except TopicRecreated as error:
                 self._routes.recreated(error)
                 if topic_id or loop.time() >= deadline_s:

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, is_from_leader
@@ -66,8 +66,7 @@ UNREACHED_S: Final = 0.25
 """For this time after a failed connection to a node, other replicas are preferred."""
 
 
-@dataclass(frozen=True, slots=True)
-class TopicLayout:
+class TopicLayout(NamedTuple):
     """The id of a topic and its number of partitions."""
 
     id: TopicId

@@ -80,7 +80,7 @@ class TokenLimit:
     def of_snapshot(self, snapshot: StateSnapshot) -> StateSnapshot:
         """Return ``snapshot`` with a token within the limit."""
         state = PartitionState.decode(snapshot.state)
-        state = replace(state, client_state=self._of_clients(state.client_state))
+        state = state._replace(client_state=self._of_clients(state.client_state))
         return replace(snapshot, state=state.encode())
 
     def _of_clients(self, state: ClientState) -> ClientState:

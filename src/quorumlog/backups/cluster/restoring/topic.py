@@ -306,7 +306,7 @@ def _without_producer(batch: Batch) -> Batch:
 
 def _without_producers(snapshot: StateSnapshot) -> StateSnapshot:
     state = PartitionState.decode(snapshot.state)
-    state = replace(
-        state, forgotten_through=0, producers=ProducerTable().snapshot(), transactions=b""
+    state = state._replace(
+        forgotten_through=0, producers=ProducerTable().snapshot(), transactions=b""
     )
     return replace(snapshot, state=state.encode())
