@@ -36,7 +36,11 @@ def test_a_client_imports_little():
 
 SCRIPT = """
 import sys, quorumlog
+from quorumlog.control import controller
 from quorumlog.eventstore import NewEvent
+from quorumlog.local.node import first_use
+# Even on a slow machine, the script ends before periodic work is due.
+controller._INTERVAL_S = controller._QUARANTINE_INTERVAL_S = first_use.OPEN_ALL_AFTER_S = 3600
 with quorumlog.connect(sys.argv[1]) as client:
     client.event_store("e").append("s", NewEvent(type="A", data={}))
 print(*sys.modules)
@@ -45,11 +49,14 @@ print(*sys.modules)
 
 def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     command = [sys.executable, "-c", SCRIPT, f"file:{tmp_path}?exclusive=1"]
+    subprocess.check_output(command, timeout=60)  # creates the directory and the topic
     modules = set(subprocess.check_output(command, text=True, timeout=60).split())
-    assert count_own_modules(modules) <= 410
+    assert count_own_modules(modules) <= 396
     rare = [
         *("api.backup_service", "api.quotas_service", "admin.cluster"),
         *("groups.queue_server", "control.placement.balance"),
+        *("control.members.reachability", "control.members.metadata_voters", "control.purge"),
+        *("status.safety", "status.survey", "tiering.identity", "tiering.uploads"),
         *("tiering.erasure", "metadata.level_raise"),
         *("status.reports.copies", "status.backlogs"),
         *("log.format.kafka.translation", "replication.repair.mender"),

@@ -198,7 +198,7 @@ class Controller:
         self._create_partition_duties()
         self._calm_s = balance.calm_s
         if self.has_bucket or not host.is_alone:
-            _ = self.bucket, self._uploads, self.watch  # these observe from the start
+            self.create_rare_parts()
         if not host.is_alone:
             self._create_cluster_duties(membership, balance)
         self.metadata.on_change(self._metadata_changed)
@@ -312,8 +312,7 @@ class Controller:
         )
 
     def _create_cleanup(self, retention: RetentionConfig, compaction_executor: Executor) -> None:
-        """Create the parts that delete and compact old records, and trim the metadata's
-        log."""
+        """Create the parts that delete and compact old records, and trim the metadata's log."""
         self._retention = RetentionReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -439,6 +438,14 @@ class Controller:
         return self._host.replicas[group].is_busy(node) or self._holders.is_unfit(group, node)
 
     # -- parts that are imported and created at their first use ---------------------------------
+
+    def create_rare_parts(self) -> None:
+        """Create the parts that a script does not need, and that no interval creates.
+
+        With a network or a bucket, they must observe from the start. Other nodes call this after
+        some seconds, so that they do not import them after an upgrade of the installed package.
+        """
+        _ = self.survey, self.watch, self.move_room, self._uploads
 
     @cached_property
     def reachability(self) -> "Reachability":

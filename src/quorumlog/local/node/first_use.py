@@ -87,11 +87,12 @@ class FirstUse:
                 method.handler = partial(self._open_and_call, method.path, method.handler)
 
     async def open_all_later(self) -> None:
-        """Open the remaining partitions after ``OPEN_ALL_AFTER_S``. The node runs this in a task,
-        because retention and compaction work only on open partitions."""
-        if self._is_deferring:
-            await asyncio.sleep(OPEN_ALL_AFTER_S)
-            await self._open_all()
+        """Complete the controller, and open the remaining partitions, after ``OPEN_ALL_AFTER_S``.
+        The node runs this in a task, because retention and compaction work only on open
+        partitions."""
+        await asyncio.sleep(OPEN_ALL_AFTER_S)
+        self._controller.create_rare_parts()
+        await self._open_all()
 
     async def _open_and_call(self, path: str, call: _Handler, request: Any, caller: Caller) -> Any:
         topics_of = _TOPICS_OF_CALL.get(path)
