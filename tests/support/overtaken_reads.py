@@ -70,7 +70,8 @@ async def _read(store, stream):
         else:
             versions = [event.version for event in events]
     except OffsetOutOfRange as error:
-        assert f"stream {stream!r} were truncated or deleted during this read" in str(error)
+        if f"stream {stream!r} were truncated or deleted during this read" not in str(error):
+            raise
         return None
     return versions, versions[-1] if versions else ABSENT
 
