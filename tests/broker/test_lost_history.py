@@ -22,7 +22,7 @@ from quorumlog import (
     TopicConfig,
     UnreviewedLoss,
 )
-from quorumlog.client.events import topic_reader
+from quorumlog.client.consuming import pull_reader
 from quorumlog.eventstore import Event, NewEvent
 from quorumlog.protocol.names import GROUP_TABLE
 from sim.restore.over_the_network import SimBucket
@@ -193,8 +193,8 @@ def test_an_event_that_arrives_while_a_subscription_asks_about_the_gap_is_return
 
 
 def test_a_reader_whose_fetches_end_within_the_gap_passes_it(monkeypatch):
-    monkeypatch.setattr(topic_reader, "_FIRST_FETCH_BYTES", 1)
-    monkeypatch.setattr(topic_reader, "DEFAULT_FETCH_BYTES", 700)
+    monkeypatch.setattr(pull_reader, "_FIRST_FETCH_BYTES", 1)
+    monkeypatch.setattr(pull_reader, "DEFAULT_FETCH_BYTES", 700)
 
     async def scenario(cluster, client):
         store = await doomed_store(client)

@@ -194,7 +194,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
     def _feeds(self) -> "Feeds":
         from quorumlog.client.consuming.selection_feed import Feeds
 
-        return Feeds(self._reader_services, self._fetch_calls, self._tasks)
+        return Feeds(self._reader_services, self._fetch_calls, self._tasks, self._request_timeout_s)
 
     @part
     def _groups(self) -> "GroupServices":

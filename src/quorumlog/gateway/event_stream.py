@@ -98,7 +98,7 @@ class EventStream:
         if not hold.may_keep(size_bytes):
             self._drop()
             return
-        ahead_bytes = DEFAULT_FETCH_BYTES if self._reader.reads_ahead else 0
+        ahead_bytes = DEFAULT_FETCH_BYTES if self._reader.pages.reads_ahead else 0
         hold.keep(size_bytes + ahead_bytes)
         async with self._memory.converting(size_bytes):
             await self._encode(records)
@@ -107,13 +107,13 @@ class EventStream:
     async def _next_records(self) -> Sequence[VersionedRecord]:
         """The result is empty when a heartbeat is due. A wait for new events holds no memory."""
         reader = self._reader
-        reader.reads_ahead = False
+        reader.pages.reads_ahead = False
         if reader.offset < self._known_end:
             if not self._hold.take(DEFAULT_FETCH_BYTES):
                 reader.drop_unread()
                 if not await self._hold.reserve(DEFAULT_FETCH_BYTES, self._heartbeat_s):
                     return ()
-            reader.reads_ahead = not self._memory.is_pool_full
+            reader.pages.reads_ahead = not self._memory.is_pool_full
             records = await reader.read(wait=False)
             if not records:
                 self._known_end = reader.end_offset

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.events import topic_reader
+from quorumlog.client.consuming import pull_reader
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from quorumlog.runtime import pacer
@@ -81,8 +81,8 @@ async def test_a_topic_that_would_lose_the_history_of_streams_is_refused() -> No
 
 async def store_with_history(client: AsyncClient, monkeypatch) -> AsyncEventStore:
     """40 events, of which the first fetch returns one, and the largest a few."""
-    monkeypatch.setattr(topic_reader, "_FIRST_FETCH_BYTES", 200)
-    monkeypatch.setattr(topic_reader, "DEFAULT_FETCH_BYTES", 1000)
+    monkeypatch.setattr(pull_reader, "_FIRST_FETCH_BYTES", 200)
+    monkeypatch.setattr(pull_reader, "DEFAULT_FETCH_BYTES", 1000)
     store = client.event_store("t")
     for number in range(40):
         await store.append("a", NewEvent(number, "noted"))
@@ -112,7 +112,7 @@ async def test_a_read_that_is_closed_stops_its_read_ahead(monkeypatch) -> None:
         async with store.subscribe() as subscription:
             for _ in range(20):
                 await anext(subscription)
-            ahead = [each for each in asyncio.all_tasks() if each.get_name() == "read-ahead"]
+            ahead = [each for each in asyncio.all_tasks() if each.get_name() == "consume-t-0"]
         await asyncio.wait(ahead)
         assert [each.cancelled() for each in ahead] == [True]
 

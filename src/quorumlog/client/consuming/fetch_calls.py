@@ -40,8 +40,6 @@ class FetchedPages(NamedTuple):
     pages: "list[Page]"
     next_offset: int
     high_watermark: int
-    is_filtered: bool = False
-    scan_end: int = 0
 
     @staticmethod
     def of(
@@ -63,15 +61,7 @@ class FetchedPages(NamedTuple):
             records = sum(page.offset_count for page in pages)
             metrics.consumed(topic, records, sum(page.size_bytes for page in pages))
         next_offset = pages[-1].next_offset if pages else offset
-        return FetchedPages(
-            topic,
-            partition,
-            pages,
-            next_offset,
-            response.high_watermark,
-            response.is_filtered,
-            response.scan_end_offset,
-        )
+        return FetchedPages(topic, partition, pages, next_offset, response.high_watermark)
 
     @property
     def batches(self) -> list[ConsumedBatch]:

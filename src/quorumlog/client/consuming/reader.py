@@ -8,6 +8,8 @@ pass them.
 It reads a backlog with calls that never wait at the end of the log, each within an allowance of the
 consumer's budget (``budget.py``). At the end it waits on the node's shared stream (``tail.py``).
 ``reader_state.py`` has its states.
+
+Consumers use it, and so do the reads and subscriptions of event stores (``pull_reader.py``).
 """
 
 import asyncio
@@ -61,13 +63,18 @@ from quorumlog.tracing import hooks
 from quorumlog.types import LOSS_STEP, MAX_MESSAGE_BYTES, MAX_PACKED_BYTES, V, count_without_losses
 
 if TYPE_CHECKING:
+    from quorumlog.client.consuming.follower_reads import FollowerReads
     from quorumlog.client.producing.producer import Producer
     from quorumlog.handlers.source import ClientState
+    from quorumlog.log.key_index.search import Searcher
 
 _log = get_logger(__name__)
 
 _METHOD: Final = LOG_SERVICE + "Consume"
+_FETCH: Final = LOG_SERVICE + "Fetch"
 _WARNING_INTERVAL_S: Final = 10.0
+_POLL_S: Final = 5.0
+"""A node holds the Fetch of a reader that polls for at most this time."""
 _TIMER_STEP_S: Final = 0.001
 """Timers count in milliseconds, and may fire this much too early."""
 
@@ -103,6 +110,15 @@ class ReaderServices:
 
 
 @dataclass(frozen=True, slots=True)
+class EventReads:
+    """The options of an event store's reader. Only ``Fetch`` has them, so it reads a backlog with
+    that call, and makes each when the last one is taken. It reports no lag."""
+
+    searcher: "Searcher | None"
+    followers: "FollowerReads | None"
+
+
+@dataclass(frozen=True, slots=True)
 class ReaderOptions(Generic[V]):
     """The options of one partition; ``AsyncClient.consumer`` describes them. ``end`` is the first
     offset that is not read, and ``group`` is for spans."""
@@ -115,6 +131,7 @@ class ReaderOptions(Generic[V]):
     read_filter: ReadFilter | None = None
     codec: Codec[V] | None = None
     group: str | None = None
+    events: EventReads | None = None
 
 
 class PartitionReader(Generic[V]):
@@ -154,7 +171,7 @@ class PartitionReader(Generic[V]):
         self.topic_id = topic_id
         self._first_offset = self._fetched_offset = offset
         self._services = services
-        self._options = options
+        self.options = options
         self._on_ready = on_ready
         self._on_partitions = on_partitions
         self._budget = budget
@@ -175,6 +192,11 @@ class PartitionReader(Generic[V]):
         self._space_freed: asyncio.Future[None] | None = None
         self._clock = services.nodes.clock
         self._metrics = services.nodes.metrics
+        self._lag_metrics = self._metrics if options.events is None else None
+        self._searcher = None if options.events is None else options.events.searcher
+        self._followers = None if options.events is None else options.events.followers
+        self._polls = options.follow and self._followers is not None
+        """Followers serve no streams, so the reader waits for their records in a Fetch."""
         self._progress_s = 0.0
         self._silence_limit_s = min(
             SILENCE_LIMIT_S, max(SHORTEST_SILENCE_S, options.retry_timeout_s)
@@ -190,7 +212,7 @@ class PartitionReader(Generic[V]):
             self.partition,
             offset,
             self._services,
-            self._options,
+            self.options,
             self._budget,
             self._on_ready,
             self._on_partitions,
@@ -212,6 +234,15 @@ class PartitionReader(Generic[V]):
     @property
     def _has_read(self) -> bool:
         return self._fetched_offset > self._first_offset
+
+    @property
+    def has_news(self) -> bool:
+        """Whether it has records or removed offsets beyond the position."""
+        return self._fetched_offset > self.position.returned
+
+    @property
+    def _wants_more(self) -> bool:
+        return self.account.wants_more if self.options.events is None else not self.has_news
 
     @property
     def is_finished(self) -> bool:
@@ -241,7 +272,7 @@ class PartitionReader(Generic[V]):
     def _lacks_losses(self) -> bool:
         """Whether the lag in the metrics may include offsets that a recovery has skipped. Those end
         at a multiple of ``LOSS_STEP``."""
-        if self._metrics is None:
+        if self._lag_metrics is None:
             return False
         known_to = max(self._losses_known_to, self.next_offset)
         return known_to // LOSS_STEP < self.high_watermark // LOSS_STEP
@@ -266,9 +297,24 @@ class PartitionReader(Generic[V]):
             self._metrics.consumed(self.topic, page.remaining_count, page.size_bytes)
         if hooks.tracer is not hooks.NO_TRACER:
             for batch in page.batches():
-                with hooks.tracer.receive(self.topic, self.partition, self._options.group) as span:
+                with hooks.tracer.receive(self.topic, self.partition, self.options.group) as span:
                     span.received([batch])
-        if self._space_freed is not None and self.account.wants_more:
+        self._resume()
+
+    def pass_to(self, offset: int) -> None:
+        """Without a cursor: the records before ``offset`` are taken. Drop their pages, and move the
+        position. After the last page, it also passes the removed offsets."""
+        while self.pages and self.pages[0].end <= offset:
+            page = self.pages[0]
+            self.account.ready_bytes -= page.size_bytes
+            if self._metrics is not None:
+                self._metrics.consumed(self.topic, page.count, page.size_bytes)
+            self.release(page)
+        self.position.returned = offset if self.pages else self._fetched_offset
+        self._resume()
+
+    def _resume(self) -> None:
+        if self._space_freed is not None and self._wants_more:
             if not self._space_freed.done():
                 self._space_freed.set_result(None)
             self._space_freed = None
@@ -286,7 +332,7 @@ class PartitionReader(Generic[V]):
         if self.error is not None:
             if isinstance(self.error, OffsetOutOfRange):  # so that the program can `seek`
                 self.error.topic, self.error.partition = self.topic, self.partition
-            hooks.tracer.receive(self.topic, self.partition, self._options.group).end(self.error)
+            hooks.tracer.receive(self.topic, self.partition, self.options.group).end(self.error)
             if isinstance(self.error, UnknownTopic):  # another one may have the name by now
                 self._services.routes.check(self.topic, self.topic_id)
             error = self.error
@@ -316,15 +362,15 @@ class PartitionReader(Generic[V]):
 
     async def run(self) -> None:
         """Read until the end, a final error or cancellation. With ``follow``, there is no end."""
-        if self._metrics is not None:
-            self._metrics.reader_began(self, self.topic)
+        if self._lag_metrics is not None:
+            self._lag_metrics.reader_began(self, self.topic)
         try:
             await self._read_through_outages()
         except QuorumlogError as error:
             self._fail(error)
         finally:
-            if self._metrics is not None and not self.ended:  # otherwise its pages still count
-                self._metrics.reader_ended(self)
+            if self._lag_metrics is not None and not self.ended:  # otherwise its pages still count
+                self._lag_metrics.reader_ended(self)
             self._on_ready(self)
 
     async def _read_through_outages(self) -> None:
@@ -378,7 +424,7 @@ class PartitionReader(Generic[V]):
 
     async def _note_failure(self, address: str, error: QuorumlogError, until_s: float) -> None:
         """Raise ``error`` if it is final. Otherwise the next attempt may use another node."""
-        limit_s = self._options.retry_timeout_s
+        limit_s = self.options.retry_timeout_s
         if until_s - self._progress_s >= limit_s:
             raise self._services.nodes.unserved(self.topic, self.partition, error, limit_s)
         if isinstance(error, Corrupt):
@@ -418,7 +464,7 @@ class PartitionReader(Generic[V]):
         It does not begin there twice in a row at one node. A stream that fails again and again
         would otherwise keep it from records that ``Consume`` delivers.
         """
-        if not self._options.follow:
+        if not self.options.follow or self._polls:
             if await self._catch_up(address):
                 self._enter(ReaderState.ENDED)
             return
@@ -444,7 +490,7 @@ class PartitionReader(Generic[V]):
             while not self.ended:
                 asked_s, unanswered = self._clock.time(), node.unanswered
                 await self._learn_losses()
-                while not self.account.wants_more:
+                while not self._wants_more:
                     self._space_freed = asyncio.get_running_loop().create_future()
                     await self._space_freed
                 is_retry = self._failures > 0
@@ -458,10 +504,10 @@ class PartitionReader(Generic[V]):
                         silence = self._silence_of(address)
                         self._services.routes.failed(self.topic, self.partition, address, silence)
                         return False
-                    is_older = node.has_allowance is False
+                    needs_fetch = node.has_allowance is False or self.options.events is not None
                     # A quota may have delayed the failed Fetch. Only Consume has heartbeats then.
-                    read = self._fetch if is_older and not is_retry else self._consume
-                    if await read(address, size_bytes):
+                    read = self._fetch if needs_fetch and not is_retry else self._consume
+                    if await read(address, size_bytes) and not self._polls:
                         break
             await self._learn_losses()
             return not self.ended
@@ -493,25 +539,38 @@ class PartitionReader(Generic[V]):
             stream.cancel()
 
     async def _fetch(self, address: str, allowance_bytes: int) -> bool:
-        """As :meth:`_consume`, for a node before release 0.6, whose stream would not end."""
+        """As :meth:`_consume`, for ``EventReads``, and for a node before release 0.6, whose stream
+        would not end."""
         # Half, because a response is copied while it is decoded, and these can be large.
-        size_bytes = min(max(allowance_bytes // 2, self._options.max_bytes), MAX_MESSAGE_BYTES)
-        wanted = self._options.read_filter
-        request = fetch_request(
-            self.topic, self.partition, self._fetched_offset, size_bytes, 0, wanted
-        )
+        size_bytes = min(max(allowance_bytes // 2, self.options.max_bytes), MAX_MESSAGE_BYTES)
+        request = self._fetch_request(size_bytes)
+        response = None if self._followers is None else await self._followers.fetch(request)
+        if response is None:
+            request.skip_body_check = not self._damaged
+            async with self._wait_at(address):
+                response = await self._services.nodes.call_once(
+                    address, _FETCH, request, pb.FetchResponse, self._silence_limit_s
+                )
+            self._budget.note_node(address, has_allowance=response.has_allowance)
+        is_accepted = self._accept(response)
+        if self._searcher is not None:
+            self._searcher.note_step(response.scan_end_offset, has_records=bool(self.pages))
+        return is_accepted and self._has_caught_up(response)
+
+    def _fetch_request(self, size_bytes: int) -> pb.FetchRequest:
+        offset, wanted = self._fetched_offset, self.options.read_filter
+        wait_s = _POLL_S if self._polls else 0.0
+        request = fetch_request(self.topic, self.partition, offset, size_bytes, wait_s, wanted)
         request.topic_id = self.topic_id
-        async with self._wait_at(address):
-            response = await self._services.nodes.connection(address).unary(
-                LOG_SERVICE + "Fetch", request, pb.FetchResponse, self._silence_limit_s
-            )
-        self._budget.note_node(address, has_allowance=response.has_allowance)
-        return self._accept(response) and self._has_caught_up(response)
+        search = None if self._searcher is None else self._searcher.search_at(offset, wanted)
+        if search is not None:
+            search.add_to(request.search)
+        return request
 
     def _has_caught_up(self, response: pb.FetchResponse) -> bool:
         """After a large response, a reader that follows probably has more to read."""
         return response.next_offset >= response.high_watermark and not (
-            self._options.follow and len(response.batches) > MAX_PACKED_BYTES
+            self.options.follow and len(response.batches) > MAX_PACKED_BYTES
         )
 
     async def _read_own_stream(self, address: str) -> None:
@@ -584,12 +643,12 @@ class PartitionReader(Generic[V]):
         return OutcomeUnknown(f"{address} sent nothing for {self._silence_limit_s:g} s")
 
     def _request(self, *, follow: bool) -> pb.ConsumeRequest:
-        wanted = self._options.read_filter
+        wanted = self.options.read_filter
         return pb.ConsumeRequest(
             topic=self.topic,
             partition=self.partition,
             start=pb.Start(offset=self._fetched_offset),
-            max_bytes=self._options.max_bytes,
+            max_bytes=self.options.max_bytes,
             follow=follow,
             topic_id=self.topic_id,
             filter=None if wanted is None else wanted._asdict(),
@@ -614,7 +673,7 @@ class PartitionReader(Generic[V]):
         Raises:
             ProtocolError: a batch is damaged, or offsets are missing. Earlier batches are kept.
         """
-        options, pages, data = self._options, self.pages, response.batches
+        options, pages, data = self.options, self.pages, response.batches
         self._progress_s = self._clock.time()
         self._clear_outage()
         self._failures = 0
@@ -650,6 +709,7 @@ class PartitionReader(Generic[V]):
             if overhead_bytes:
                 pages[-1].held_bytes = len(data) + overhead_bytes
                 self.account.hold(pages[-1].held_bytes)
+            if overhead_bytes or options.events is not None:
                 self._on_ready(self)
         self._damaged = 0
         return True

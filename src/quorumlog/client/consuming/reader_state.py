@@ -20,7 +20,7 @@ from quorumlog.errors import InvariantViolation
 class ReaderState(Enum):
     CREATED = "its task has not begun"
     FINDING_LEADER = "it looks up the leader of its partition"
-    CATCHING_UP = "it reads a backlog, with calls that do not wait at the end of the log"
+    CATCHING_UP = "it reads a backlog, or polls a follower"
     ON_SHARED_STREAM = "it waits for records on the client's Tail stream to the node"
     ON_OWN_STREAM = "it waits for records with Consume"
     BACKING_OFF = "an attempt has failed, and it waits before the next one"

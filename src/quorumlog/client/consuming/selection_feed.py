@@ -7,8 +7,8 @@ fetched all new batches, every append would be sent and decoded thousands of tim
 
 The node sends only the batches that one of the selectors matches (``ConsumeSelected``), and only
 those readers are woken. While there is no such stream, as with a node of release 0.2, the feed
-fetches all new batches once for all readers. These fetches also find the leader and report final
-errors.
+reads all new batches once for all readers (``pull_reader.py``). These reads also find the leader,
+choose a follower and report final errors.
 """
 
 import asyncio
@@ -20,16 +20,16 @@ from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages, fetch_request
+from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.consuming.follower_reads import FollowerReads
+from quorumlog.client.consuming.pull_reader import LINGER_S, EventTopic, PullReader
 from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
 from quorumlog.client.consuming.turns import Turns
-from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.format.batch import Kind, iterate_batches
-from quorumlog.log.key_index.reading import EncodedRecords, records_in
+from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Wait
@@ -42,12 +42,9 @@ MAX_UNREAD_BYTES: Final = 256 * 1024
 """A slot ends if records arrive while this much is not read. Its reader then fetches them itself,
 because the stream cannot wait for one reader without stopping the others."""
 
-LINGER_S: Final = 10.0
-"""A slot ends if its reader has not come back for this time. A program may just drop a reader."""
-
 _SELECTORS_PER_REQUEST: Final = 1000
 _POLL_S: Final = 5.0
-"""Without a stream, a fetch waits at most this long for a record."""
+"""Without a stream, the feed looks for abandoned slots at least this often."""
 _RECORD_OVERHEAD_BYTES: Final = 500
 _RETRY_S: Final = (0.05, 30.0)
 """The first and the longest time between two streams."""
@@ -96,22 +93,14 @@ class Feed:
     """
 
     def __init__(
-        self,
-        services: ReaderServices,
-        fetches: FetchCalls,
-        topic: str,
-        topic_id: TopicId,
-        allow_follower: bool,
-        on_empty: Callable[[], None],
+        self, topic: EventTopic, allow_follower: bool, on_empty: Callable[[], None]
     ) -> None:
         """``on_empty`` is called when the last slot has ended, and has to cancel :meth:`run`."""
         self.offset = 0
         self._on_empty = on_empty
         self.asked = self.answered = 0
-        self._services = services
-        self._fetches = fetches
+        self._services = topic.services
         self._topic = topic
-        self._topic_id = topic_id
         self._allow_follower = allow_follower
         self._followers: FollowerReads | None = None
         self._now_s = asyncio.get_running_loop().time
@@ -125,7 +114,7 @@ class Feed:
         """Since when the reader of a slot has not been reading, the oldest first."""
         self._has_request = Wakeup()
         self._long_poll: asyncio.Timeout | None = None
-        """The time limit of a fetch that waits. A question ends that fetch with it."""
+        """The time limit of a wait without a stream. A question ends the wait with it."""
 
     # -- for readers ---------------------------------------------------------------------------
 
@@ -144,7 +133,7 @@ class Feed:
         self._asking.setdefault(slot, number)
         self.asked = max(self.asked, number)
         self._has_request.notify()
-        if self._long_poll is not None:
+        if self._long_poll is not None and not self._long_poll.expired():
             self._long_poll.reschedule(self._now_s())
             self._long_poll = None
 
@@ -211,57 +200,52 @@ class Feed:
     # -- reading -------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Read until this is cancelled. If a fetch fails, end all slots with its error."""
+        """Read until this is cancelled. If a read fails, end all slots with its error."""
+        topic = self._topic
         try:
-            await self._read()
+            self.offset = await topic.fetches.end(topic.name, EVENT_PARTITION, topic.id)
+            pages = PullReader(topic, self.offset, allow_follower=self._allow_follower)
+            self._followers = pages.followers
+            try:
+                await self._read(pages)
+            finally:
+                pages.release()
         except Exception as error:
             self.end(error)
 
-    async def _read(self) -> None:
-        self.offset = await self._fetches.end(self._topic, EVENT_PARTITION, self._topic_id)
-        if self._allow_follower:
-            self._followers = FollowerReads(
-                self._services, self._fetches, self._topic_id, self.offset
-            )
+    async def _read(self, pages: PullReader) -> None:
         backoff = Backoff(*_RETRY_S, self._services.rng)
-        await self._poll(0.0)
+        await self._catch_up(pages)
         while True:
+            pages.release()
             if await self._stream():
                 backoff.reset()
-            # Until the next attempt at a stream, fetches serve the readers.
             retry_at_s = self._now_s() + backoff.next_s()
-            wait_s = 0.0
-            while wait_s >= 0:
-                await self._poll(min(wait_s, _POLL_S))
-                wait_s = retry_at_s - self._now_s()
+            await self._catch_up(pages)
+            while self._now_s() < retry_at_s:
+                await self._follow(pages, min(retry_at_s, self._now_s() + _POLL_S))
+                await self._catch_up(pages)
 
-    async def _poll(self, wait_s: float) -> None:
-        """Fetch up to the present end. Without an open question, wait for a record first."""
+    async def _catch_up(self, pages: PullReader) -> None:
+        """Read up to the present end, which answers all questions so far."""
         number = self.asked
-        self._changed.clear()  # a fetch needs no selectors, and a new stream gets all of them
-        try:
-            async with asyncio.timeout(None) as limit:
-                self._long_poll = limit if wait_s and number == self.answered else None
-                fetched = await self._fetch(wait_s if self._long_poll else 0.0)
-        except TimeoutError:
-            return  # a reader has a question
-        finally:
-            self._long_poll = None
-        while self.offset < fetched.high_watermark:
-            await self._fetch(0.0)
+        self._changed.clear()  # this needs no selectors, and a new stream gets all of them
+        pages.release()  # it may know an older end
+        self._accept(*await pages.read(self.offset))
+        end = pages.high_watermark
+        while self.offset < end:
+            self._accept(*await pages.read_before(self.offset, end))
         self._answer(number)
 
-    async def _fetch(self, wait_s: float) -> FetchedPages:
-        request = self._request(wait_s)
-        if self._followers:
-            fetched = await self._followers.pages(request)
-        else:
-            fetched = await self._fetches.pages(request, self._topic_id)
-        self._accept(*records_in(fetched.pages, self.offset))
-        return fetched
-
-    def _request(self, wait_s: float) -> pb.FetchRequest:
-        return fetch_request(self._topic, EVENT_PARTITION, self.offset, DEFAULT_FETCH_BYTES, wait_s)
+    async def _follow(self, pages: PullReader, until_s: float) -> None:
+        """Read all new records, until that time or a question."""
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until_s) as self._long_poll:
+                    while self.asked == self.answered:
+                        self._accept(*await pages.read(self.offset, inf))
+        finally:
+            self._long_poll = None
 
     async def _stream(self) -> bool:
         """Read from one node while that works, and return whether it has responded."""
@@ -270,7 +254,7 @@ class Feed:
         address = self._followers.follower if self._followers else None
         try:
             address = address or await routes.leader(
-                self._topic, EVENT_PARTITION, None, self._topic_id
+                self._topic.name, EVENT_PARTITION, None, self._topic.id
             )
             connection = self._services.nodes.connection(address)
             stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
@@ -278,22 +262,24 @@ class Feed:
             try:
                 while await self._receive(stream, address):
                     has_responded = True
-                    if self._followers and not await self._followers.suits(self._request(0.0)):
+                    if self._followers and not await self._followers.suits(self.offset):
                         break
             finally:
                 stream.cancel()
                 sending.cancel()
                 await asyncio.wait([sending])
         except QuorumlogError as error:
-            # The next fetch finds out whether it is final.
+            # The next read finds out whether it is final.
             if address is not None:
-                routes.failed(self._topic, EVENT_PARTITION, address, error)
+                routes.failed(self._topic.name, EVENT_PARTITION, address, error)
         return has_responded
 
     def _wait_at(self, address: str) -> Wait:
         if self._followers and self._followers.follower == address:
             return self._services.nodes.at_any(address)
-        return self._services.nodes.at_leader(address, (self._topic, EVENT_PARTITION), held_s=inf)
+        return self._services.nodes.at_leader(
+            address, (self._topic.name, EVENT_PARTITION), held_s=inf
+        )
 
     async def _receive(self, stream: Stream[pb.ConsumeSelectedResponse], address: str) -> bool:
         """Take the next response. False: the stream has ended."""
@@ -312,7 +298,7 @@ class Feed:
             if batch.header.kind is Kind.RECORDS:
                 records.add(batch.header, batch.body, self.offset)
         if records and (metrics := self._services.nodes.metrics) is not None:
-            metrics.consumed(self._topic, len(records), len(response.batches))
+            metrics.consumed(self._topic.name, len(records), len(response.batches))
         self._accept(records, response.next_offset)
         self._answer(response.number)
         return True
@@ -336,9 +322,9 @@ class Feed:
 
     def _changes(self) -> pb.ConsumeSelectedRequest:
         request = pb.ConsumeSelectedRequest(
-            topic=self._topic,
+            topic=self._topic.name,
             partition=EVENT_PARTITION,
-            topic_id=self._topic_id,
+            topic_id=self._topic.id,
             allow_follower=self._allow_follower,
         )
         for selector in [*islice(self._changed, _SELECTORS_PER_REQUEST)]:
@@ -351,36 +337,41 @@ class Feed:
 class Feeds:
     """The feeds of a client. They end when ``tasks`` is closed."""
 
-    def __init__(self, services: ReaderServices, fetches: FetchCalls, tasks: Tasks) -> None:
+    def __init__(
+        self, services: ReaderServices, fetches: FetchCalls, tasks: Tasks, timeout_s: float
+    ) -> None:
         self._services = services
         self._fetches = fetches
         self._tasks = tasks
+        self._timeout_s = timeout_s
         self._feeds: dict[tuple[TopicId, bool], Feed] = {}
         self._turns: WeakValueDictionary[TopicId, Turns] = WeakValueDictionary()
 
-    def turns(self, topic_id: TopicId) -> Turns:
-        """Return the limit for the calls that the topic's readers make themselves.
-
-        Only calls that the node answers at once take a turn. One that waits would keep it too long.
-        """
-        return self._turns.setdefault(topic_id, Turns())
+    def topic(self, name: str, topic_id: TopicId) -> EventTopic:
+        """All readers of a topic share its turns. Only calls that the node answers at once take
+        one, because one that waits would keep it too long."""
+        turns = self._turns.setdefault(topic_id, Turns())
+        return EventTopic(
+            name, topic_id, self._services, self._fetches, self._tasks, turns, self._timeout_s
+        )
 
     def join(
-        self, topic: str, topic_id: TopicId, allow_follower: bool, selectors: Collection[Selector]
+        self, topic: EventTopic, allow_follower: bool, selectors: Collection[Selector]
     ) -> Slot:
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
-        key = topic_id, allow_follower
+        key = topic.id, allow_follower
         if key not in self._feeds:
-            self._feeds[key] = self._start(topic, topic_id, allow_follower)
+            self._feeds[key] = self._start(topic, allow_follower)
         return self._feeds[key].join(selectors)
 
-    def _start(self, topic: str, topic_id: TopicId, allow_follower: bool) -> Feed:
+    def _start(self, topic: EventTopic, allow_follower: bool) -> Feed:
         def stop() -> None:
-            del self._feeds[topic_id, allow_follower]
+            del self._feeds[topic.id, allow_follower]
             task.cancel()
 
-        feed = Feed(self._services, self._fetches, topic, topic_id, allow_follower, stop)
-        task = self._tasks.start(feed.run(), f"feed of {topic}")
+        # With turns of its own, or all slots would wait behind the readers that catch up.
+        feed = Feed(topic._replace(turns=Turns()), allow_follower, stop)
+        task = self._tasks.start(feed.run(), f"feed of {topic.name}")
         task.add_done_callback(lambda _: feed.end(Closed("this client is closed")))
         return feed
 
