@@ -285,3 +285,16 @@ def test_what_cannot_be_registered_is_refused_at_once() -> None:
             types.add(cls, name)
     with pytest.raises(ConfigError, match="must be 1 or more, not 0"):
         types.add(Order, "ordered", version=0)
+
+
+def test_a_class_that_is_registered_after_a_load_decodes_the_next_one(open_store):
+    @dataclass
+    class Late:
+        number: int
+
+    types = EventTypes()
+    with open_store(types=types) as store:
+        store.append("a", NewEvent({"number": 1}, "late"))
+        assert store.load("a").events[0].data == {"number": 1}
+        types.event("late")(Late)
+        assert store.load("a").events[0].data == Late(1)

@@ -123,6 +123,7 @@ class AsyncEventStore:
         self._reads = AsyncKeyReads(log._read_page)
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
+        self._stream_filter = StreamFilter(self._types)
         self._subjects = Subjects(subject_keys)
         self._calls = TaskCalls()
         self._cache = SnapshotCache()
@@ -222,10 +223,9 @@ class AsyncEventStore:
         The result is the stream as it was at one moment, also during a ``truncate`` or ``delete``.
         """
         encoded = await self._reads.all_records(stream_key(stream))
-        records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
-        events: Sequence[Event] | None = chosen.plain_events(records)
+        events: Sequence[Event] | None = self._stream_filter.lazy_events(encoded)
         if events is None:
-            events = await self._events_of(chosen.select(records))
+            events = await self._events_of(self._stream_filter.select(EncodedRecords(encoded)))
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
 

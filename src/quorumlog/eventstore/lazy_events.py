@@ -26,33 +26,6 @@ _ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
 _ID_HEADER_BYTES: Final = len(_ID_HEAD) + 16
 
 
-def lazy_event(stored: EncodedRecord, kinds: "Kinds") -> "LazyEvent | None":
-    """Return None if the record has another layout, is encrypted, or is no event."""
-    message = stored[0]
-    try:
-        key_size = message[1]
-        key_end = 2 + key_size
-        if message[0] != _KEY_TAG or key_size >= _MORE or message[key_end] != _VALUE_TAG:
-            return None
-        value_size = message[key_end + 1]
-        value_begin = key_end + 2
-        if value_size >= _MORE:
-            high_bits = message[value_begin]
-            if high_bits >= _MORE:
-                return None
-            value_size += (high_bits << 7) - _MORE
-            value_begin += 1
-    except IndexError:
-        return None
-    value_end = value_begin + value_size
-    if not message.startswith(_ID_HEAD, value_end):
-        return None
-    kind = kinds[message[value_end + _ID_HEADER_BYTES :]]
-    if kind is None:
-        return None
-    return LazyEvent(stored, kind, message[2:key_end], message[value_begin:value_end])
-
-
 class Kind:
     """What the events of one type, codec and version have in common."""
 
@@ -71,11 +44,43 @@ class Kind:
 
 
 class Kinds(dict[bytes, Kind | None]):
-    """The kinds of one page by their encoded headers, which are parsed at the first lookup."""
+    """The kinds of events by their encoded headers, which are parsed at the first lookup."""
 
     def __init__(self, types: EventTypes) -> None:
         self._types = types
         self._by_names: dict[tuple[bytes, bytes, bytes], Kind] = {}
+        self._class_count = len(types._by_name)
+
+    @property
+    def is_current(self) -> bool:
+        """False once the program has registered another class, which can change the decoders."""
+        return self._class_count == len(self._types._by_name)
+
+    def event_of(self, stored: EncodedRecord) -> "LazyEvent | None":
+        """Return None if the record has another layout, is encrypted, or is no event."""
+        message = stored[0]
+        try:
+            key_size = message[1]
+            key_end = 2 + key_size
+            if message[0] != _KEY_TAG or key_size >= _MORE or message[key_end] != _VALUE_TAG:
+                return None
+            value_size = message[key_end + 1]
+            value_begin = key_end + 2
+            if value_size >= _MORE:
+                high_bits = message[value_begin]
+                if high_bits >= _MORE:
+                    return None
+                value_size += (high_bits << 7) - _MORE
+                value_begin += 1
+        except IndexError:
+            return None
+        value_end = value_begin + value_size
+        if not message.startswith(_ID_HEAD, value_end):
+            return None
+        kind = self[message[value_end + _ID_HEADER_BYTES :]]
+        if kind is None:
+            return None
+        return LazyEvent(stored, kind, message[2:key_end], message[value_begin:value_end])
 
     def __missing__(self, encoded: bytes) -> Kind | None:
         kind = self[encoded] = self._parse(encoded)

@@ -6,7 +6,7 @@ record with its headers takes longer than such a handler. So the data is cut out
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from quorumlog.eventstore.event_types import EventTypes
@@ -26,11 +26,16 @@ from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import VersionedRecord
 
+if TYPE_CHECKING:
+    from quorumlog.eventstore.lazy_events import Kinds
+
 _NO_END: Final = (1 << 63) - 1
 
 
 class EventFilter:
     """A filter that chooses events by their type, correlation id, stream, or its beginning."""
+
+    _max_kept_kinds = 0
 
     def __init__(
         self,
@@ -45,6 +50,8 @@ class EventFilter:
         self._names = None if wanted is None else types._names_of(wanted)
         self._prefix = stream_prefix(prefix)
         self._key = None if stream is None else stream_key(stream)
+        self._kinds: Kinds | None = None
+        """Those of the earlier pages, if they are few."""
         self._correlation_id = None
         if correlation_id is not None:
             self._correlation_id = encoded_id("correlation_id", correlation_id)
@@ -115,11 +122,6 @@ class EventFilter:
         """
         if not isinstance(records, EncodedRecords):
             return None
-        events: list[Event] = []
-        from quorumlog.eventstore.lazy_events import Kinds, lazy_event
-
-        kinds = Kinds(self._types)
-        names, prefix = self._names, self._prefix
         candidates = records.encoded
         if self._key is not None:
             candidates = _selected(candidates, Selector(self._key))
@@ -127,8 +129,19 @@ class EventFilter:
             candidates = _selected(
                 candidates, Selector(self._correlation_id, header=CORRELATION_ID)
             )
+        return self.lazy_events(candidates)
+
+    def lazy_events(self, candidates: Iterable[EncodedRecord]) -> list[Event] | None:
+        """As :meth:`plain_events`, for records that have the wanted stream and correlation id."""
+        kinds, self._kinds = self._kinds, None
+        if kinds is None or not kinds.is_current:
+            from quorumlog.eventstore.lazy_events import Kinds  # many programs only append
+
+            kinds = Kinds(self._types)
+        events: list[Event] = []
+        names, prefix, lazy_event = self._names, self._prefix, kinds.event_of
         for stored in candidates:
-            event = lazy_event(stored, kinds)
+            event = lazy_event(stored)
             if event is None:
                 chosen = self.select([decoded(*stored)])
                 if chosen and SUBJECT in chosen[0].headers:
@@ -136,11 +149,16 @@ class EventFilter:
                 events += events_of(self._types, chosen)
             elif (names is None or event._kind.name in names) and event._key.startswith(prefix):
                 events.append(event)
+        if len(kinds) < self._max_kept_kinds:
+            self._kinds = kinds
         return events
 
 
 class StreamFilter(EventFilter):
     """A filter for the records of one stream. It omits the event that has deleted the stream."""
+
+    _max_kept_kinds = 32
+    """A store has one such filter, for all of its loads."""
 
     def __init__(self, types: EventTypes) -> None:
         super().__init__(types, None, "")

@@ -291,6 +291,7 @@ class EventStore:
         self._reads = KeyReads(log._read_page)
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
+        self._stream_filter = StreamFilter(self._types)
         self._subjects = Subjects(subject_keys)
         self._calls = ThreadCalls()
         self._cache = SnapshotCache()
@@ -390,10 +391,9 @@ class EventStore:
         The result is the stream as it was at one moment, also during a ``truncate`` or ``delete``.
         """
         encoded = self._reads.all_records(stream_key(stream))
-        records, chosen = EncodedRecords(encoded), StreamFilter(self._types)
-        events: Sequence[Event] | None = chosen.plain_events(records)
+        events: Sequence[Event] | None = self._stream_filter.lazy_events(encoded)
         if events is None:
-            events = self._events_of(chosen.select(records))
+            events = self._events_of(self._stream_filter.select(EncodedRecords(encoded)))
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
 

@@ -12,7 +12,7 @@ apply to its code:
 import threading
 import time
 import types
-from asyncio import AbstractEventLoop, get_running_loop
+from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Generator
 from typing import Final
 
@@ -20,7 +20,12 @@ SIGNAL_CHECK_S: Final = 0.5
 """A calling thread waits in steps of this length. A signal that arrives just before a wait, or in
 another thread, does not interrupt it, and its handler runs only when the main thread does."""
 
-_this_thread: Final = threading.local()
+
+class _ThisThread(threading.local):
+    is_loop_thread = False
+
+
+_this_thread: Final = _ThisThread()
 
 
 class Interruption(BaseException):
@@ -59,11 +64,7 @@ class Latch:
 
 def is_in_loop() -> bool:
     """Whether this code runs in an event loop."""
-    try:
-        get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+    return _get_running_loop() is not None  # asyncio exports it, and it raises no exception
 
 
 def mark_loop_thread() -> None:
@@ -72,7 +73,7 @@ def mark_loop_thread() -> None:
 
 def is_loop_thread() -> bool:
     """Whether this code runs in a ``LoopThread``, and not in a thread of the program."""
-    return hasattr(_this_thread, "is_loop_thread")
+    return _this_thread.is_loop_thread
 
 
 @types.coroutine
@@ -99,6 +100,5 @@ def client_time_s() -> float:
     Both threads of a synchronous client read the system's clock: uvloop's is not thread-safe, and
     may have another origin. An asyncio client reads its loop's clock, which tests simulate.
     """
-    if is_loop_thread() or not is_in_loop():
-        return time.monotonic()
-    return get_running_loop().time()
+    loop = _get_running_loop()
+    return time.monotonic() if loop is None or _this_thread.is_loop_thread else loop.time()
