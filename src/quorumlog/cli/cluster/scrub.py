@@ -1,23 +1,17 @@
 """``quorumlog cluster scrub``: lets the nodes check their replicas for corruption now."""
 
-import asyncio
 import dataclasses
-import sys
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, plural, print_json, print_line, print_note
-from quorumlog.runtime.tasks import start_task
+from quorumlog.cli.output import byte_size, plural, print_json, print_line
+from quorumlog.cli.progress_line import with_progress
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.reports.scrub import CorruptPlace, ScrubReport, UncheckedReplica
-
-_TERMINAL_PROGRESS_S: Final = 0.2
-_NOTE_PROGRESS_S: Final = 10.0
-"""Without a terminal, each report of the progress is a line."""
 
 _MAX_UNCHECKED: Final = 20
 
@@ -38,12 +32,7 @@ def scrub(context: CliContext, topics: tuple[str, ...], node: str | None) -> int
 
     async def work(client: "AsyncClient") -> "ScrubReport":
         running = ClusterScrub(client, topics, node)
-        progress = start_task(_show_progress(running.report, context.json))
-        try:
-            return await running.run()
-        finally:
-            progress.cancel()
-            await asyncio.wait([progress])
+        return await with_progress(running.run(), lambda: _progress(running.report), context.json)
 
     report = with_client(context, work)
     if context.json:
@@ -51,20 +40,6 @@ def scrub(context: CliContext, topics: tuple[str, ...], node: str | None) -> int
     else:
         _print_report(report)
     return 0 if report.is_intact else 1
-
-
-async def _show_progress(report: "ScrubReport", as_json: bool) -> None:
-    """Show on stderr how far the nodes are, until this is cancelled."""
-    if not sys.stderr.isatty():
-        while True:
-            await asyncio.sleep(_NOTE_PROGRESS_S)
-            print_note(_progress(report), as_json)
-    try:
-        while True:
-            print(f"\r\033[K{_progress(report)}", end="", file=sys.stderr, flush=True)
-            await asyncio.sleep(_TERMINAL_PROGRESS_S)
-    finally:
-        print("\r\033[K", end="", file=sys.stderr, flush=True)
 
 
 def _progress(report: "ScrubReport") -> str:
