@@ -262,6 +262,26 @@ class AdminService:
         )
         return quorumlog_pb2.DeleteBeforeResponse(log_start_offset=start)
 
+    async def Scavenge(
+        self, request: quorumlog_pb2.ScavengeRequest, caller: Caller
+    ) -> quorumlog_pb2.ScavengeResponse:
+        from quorumlog.admin import scavenging
+
+        topic_id = TopicId(request.topic_id)
+        begun = await scavenging.begin(self._broker, request.topic, request.partition, topic_id)
+        return quorumlog_pb2.ScavengeResponse(**begun._asdict())
+
+    async def GetScavengeProgress(
+        self, request: quorumlog_pb2.GetScavengeProgressRequest, caller: Caller
+    ) -> quorumlog_pb2.GetScavengeProgressResponse:
+        from quorumlog.admin import scavenging
+
+        topic_id = TopicId(request.topic_id)
+        progress = await scavenging.progress(
+            self._broker, request.topic, request.partition, topic_id, request.before_offset
+        )
+        return quorumlog_pb2.GetScavengeProgressResponse(**progress._asdict())
+
     # ----------------------------------------------------------------------------------- cluster
 
     async def Status(

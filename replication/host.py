@@ -221,7 +221,11 @@ class GroupHost:
         self.log_contents: Callable[[], Contents | None] = lambda: None
         """The owner sets it if its groups are partitions."""
         self.clean_points = CleanPoints(
-            node_id=node_id, rng=rng, send=transport.send, remove=self.remove_replica
+            node_id=node_id,
+            rng=rng,
+            send=transport.send,
+            remove=self.remove_replica,
+            journal=self.journal,
         )
         self.commits = CommitPublisher(disk, directory, executor)
         """Tells the programs that read the files how far they are committed, once it is started."""

@@ -1,11 +1,11 @@
 """Compaction of one log, one pass at a time."""
 
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import DiskFull, StorageError
+from quorumlog.errors import Closed, DiskFull, StorageError
 from quorumlog.log.cleaning.compaction_pass import CompactionContext, OnRemoved, Pass, Totals
 from quorumlog.log.cleaning.compaction_plan import (
     Compaction,
@@ -13,6 +13,7 @@ from quorumlog.log.cleaning.compaction_plan import (
     Plan,
     PurgeOrder,
     is_carried_out,
+    plan_now,
     plan_order,
     plan_pass,
 )
@@ -128,10 +129,35 @@ class Compactor:
             CodecUnavailable: the library for the codec of a batch is not installed.
             LogFenced, Closed
         """
-        try:
+        with self._disk_errors():
             if isinstance(order, PurgeOrder):
                 return self._purge(order, retention or Retention())
-            return self._run(before_segment, order, retention or Retention())
+            segments = self._context.log.segments()
+            plan = self._plan(segments, order)
+            if plan is None:
+                return None
+            return self._run(plan, segments, before_segment, retention or Retention())
+
+    def run_now(self, retention: Retention) -> None:
+        """Run passes until all sealed segments are clean, also if none is due. Not for a replica.
+        Raises as :meth:`run`, and Closed if it is stopped."""
+        log, clock = self._context.log, self._context.clock
+        with self._disk_errors():
+            while True:
+                segments = log.segments()
+                plan = plan_now(segments, log.commit_floor, clock.wall_ms(), self._full_at)
+                if plan is None:
+                    return
+                report = self._run(plan, segments, lambda: None, retention)
+                if not report.is_complete:
+                    raise Closed("the log was closed during its compaction")
+                if report.cleaned_to >= plan.goal:
+                    return
+
+    @contextmanager
+    def _disk_errors(self) -> Iterator[None]:
+        try:
+            yield
         except OSError as error:
             if is_interruption(error):
                 raise
@@ -178,13 +204,13 @@ class Compactor:
         return CompactionReport(is_complete, purged_to, run.totals, throttle.spent_bytes)
 
     def _run(
-        self, before_segment: Callable[[], object], order: Order | None, retention: Retention
-    ) -> CompactionReport | None:
+        self,
+        plan: Plan,
+        segments: Sequence[SegmentInfo],
+        before_segment: Callable[[], object],
+        retention: Retention,
+    ) -> CompactionReport:
         context = self._context
-        segments = context.log.segments()
-        plan = self._plan(segments, order)
-        if plan is None:
-            return None
         remove_attempts(self._disk, self._directory)
         throttle = Throttle(context.settings.bytes_s, context.clock, self._stop)
         rewriter = SegmentRewriter(context.log, self._disk, self._keys, context.clock, throttle)

@@ -225,6 +225,7 @@ class Pass:
             return False
         return (
             info.cleaned_to < self.cleaned_to
+            or (self._plan.revisits and len(self._keys) > 0)
             or info.key_id != self._context.key_id
             or self._has_tombstones_to_remove(info)
         )

@@ -216,6 +216,8 @@ class Plan(NamedTuple):
         horizon: the horizon to keep. None: the pass sets a new one.
         now_ms: the start time of the pass.
         order: the order that the pass follows. None: the log has no other replicas.
+        revisits: also read the segments that are clean up to ``goal``. A truncation after the last
+            record may have deleted their records since.
     """
 
     ready: int
@@ -225,6 +227,7 @@ class Plan(NamedTuple):
     horizon: Horizon | None
     now_ms: int
     order: Order | None = None
+    revisits: bool = False
 
 
 def plan_pass(
@@ -266,6 +269,20 @@ def plan_pass(
     map_from = Offset(max(min(full_at, goal), clean_point))
     horizon = _horizon_to_keep(ready, clean_point, settings, now_ms)
     return Plan(len(ready), clean_point, map_from, goal, horizon, now_ms)
+
+
+def plan_now(
+    segments: Sequence[CleanableSegment], commit_floor: int, now_ms: int, full_at: int = 0
+) -> Plan | None:
+    """A pass over all sealed segments, whatever the lags and the dirty ratio are. None: there are
+    none. The arguments are those of :func:`plan_pass`."""
+    ready = _ready(segments, Compaction(), now_ms, commit_floor)
+    if not ready:
+        return None
+    clean_point = clean_point_of(ready)
+    goal = max(ready[-1].next_offset, clean_point)
+    map_from = Offset(max(min(full_at, goal), clean_point))
+    return Plan(len(ready), clean_point, map_from, goal, None, now_ms, revisits=True)
 
 
 def plan_order(

@@ -15,7 +15,8 @@ The messages belong to no term. Each has its type (one byte) and two numbers (u6
 ====  ==============  =========================================================================
 type  message         numbers
 ====  ==============  =========================================================================
-70    CLEAN_QUESTION  a nonce, 0
+70    CLEAN_QUESTION  a nonce, and 0 or an offset for which an operator waits. The receiver then
+                      hurries, and its answer counts the journal too. Ignored before release 0.8
 71    CLEAN_ANSWER    the nonce of the question, the clean point of the sender
 72    EMPTY_REQUEST   an index through which the group is committed without the receiver, 0
 73    EMPTY_ANSWER    the index of the request, 0. The sender's log is empty
@@ -30,7 +31,7 @@ import struct
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from quorumlog.errors import ProtocolError, QuorumlogError
@@ -39,6 +40,9 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import start_task
 from quorumlog.types import Buffer, Index, NodeId, Offset, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.replication.journal.journal import Journal
 
 FIRST_CLEAN_TYPE: Final = 70
 
@@ -89,7 +93,7 @@ class CleanPoints:
     Attributes:
         on_emptied: called after a replica was removed to get an empty log. Its owner has to open
             the group again.
-        on_purge_awaited: called when a leader waits for the purge of a replica of this host.
+        on_awaited: called when a leader waits for a replica of this host to purge or compact.
     """
 
     def __init__(
@@ -99,13 +103,15 @@ class CleanPoints:
         rng: random.Random,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         remove: RemoveReplica,
+        journal: "Journal",
     ) -> None:
         self.on_emptied: Callable[[], None] = lambda: None
-        self.on_purge_awaited: Callable[[], None] = lambda: None
+        self.on_awaited: Callable[[], None] = lambda: None
         self._node_id = node_id
         self._rng = rng
         self._send = send
         self._remove = remove
+        self._journal = journal
         self._asked: dict[tuple[NodeId, int], asyncio.Future[Offset]] = {}
         self._empty_at: WeakKeyDictionary[Replica, dict[NodeId, int]] = WeakKeyDictionary()
         """For each replica that leads, the newest index that each node has answered."""
@@ -138,6 +144,23 @@ class CleanPoints:
         answers = await self._ask(replica.group, peers, CleanType.CLEAN_QUESTION)
         is_same = replica.serving and before == (core.term, core.members_index)
         return min([own, *answers.values()]) if is_same and len(answers) == len(peers) else None
+
+    async def not_clean(self, replica: Replica, offset: int) -> list[NodeId]:
+        """Members whose disks may have records that compaction up to ``offset`` removes. They start
+        the remaining work at once. All count if the members or the leader change.
+
+        Raises:
+            Closed, LogFenced, StorageError
+        """
+        core = replica.core
+        before = (core.term, core.members_index)
+        # This one first: a member that loses its log after its answer copies this one.
+        answers = {self._node_id: await self._awaited_clean_point(replica, offset)}
+        asked = [node for node in core.members.all_nodes if replica.answers(node)]
+        answers |= await self._ask(replica.group, asked, CleanType.CLEAN_QUESTION, offset)
+        if not _has_settled_members(replica) or before != (core.term, core.members_index):
+            answers = {}
+        return sorted(node for node in core.members.all_nodes if answers.get(node, 0) < offset)
 
     async def not_purged(self, replica: Replica, offset: int) -> list[NodeId] | None:
         """Members that may have aborted batches before ``offset``. If the list is empty, none has.
@@ -207,13 +230,13 @@ class CleanPoints:
         elif self._is_closed or not replica.takes_part or replica.group in self._tasks:
             return  # the leader asks again
         elif kind is CleanType.CLEAN_QUESTION:
-            self._begin(replica.group, self._answer(sender, replica, number))
+            self._begin(replica.group, self._answer(sender, replica, number, offset))
         elif kind is CleanType.PURGE_QUESTION:
             purged_to = replica.trimmer.purged_to
             answer = CleanMessage(CleanType.CLEAN_ANSWER, number, purged_to)
             self._send(sender, replica.group, answer.encode())
             if purged_to < offset:
-                self.on_purge_awaited()
+                self.on_awaited()
         elif replica.log.last_index < replica.log.start_index:
             self._send(sender, replica.group, CleanMessage(CleanType.EMPTY_ANSWER, number).encode())
         else:
@@ -229,13 +252,24 @@ class CleanPoints:
         self._tasks[group] = task = start_task(work)
         task.add_done_callback(lambda _: self._tasks.pop(group))
 
-    async def _answer(self, leader: NodeId, replica: Replica, nonce: int) -> None:
+    async def _answer(self, leader: NodeId, replica: Replica, nonce: int, awaited: int) -> None:
         try:
-            clean_point = await _clean_point(replica)
+            clean_point = await self._awaited_clean_point(replica, awaited)
         except QuorumlogError:
             return  # the replica is closed or damaged, so it counts as not clean
         answer = CleanMessage(CleanType.CLEAN_ANSWER, nonce, clean_point)
         self._send(leader, replica.group, answer.encode())
+
+    async def _awaited_clean_point(self, replica: Replica, awaited: int) -> Offset:
+        """The clean point, but below ``awaited`` while the journal may have earlier records."""
+        clean_point = await _clean_point(replica)
+        if clean_point < awaited:
+            self.on_awaited()
+        journaled = self._journal.first_offset_of(replica.group)
+        if journaled is None or journaled >= awaited:
+            return clean_point
+        self._journal.drain()
+        return min(clean_point, journaled)
 
     async def _empty(self, group: RaftGroupId, settled_index: Index) -> None:
         def settled_without(replica: Replica) -> Index | None:

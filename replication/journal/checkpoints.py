@@ -50,6 +50,7 @@ class Checkpointer:
     Attributes:
         holds: the open groups that need the journal, oldest first.
         is_retired: the journal takes no more writes, because it had an error.
+        is_draining: it takes none until it is removed, because it has deleted records.
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class Checkpointer:
         """
         self.holds: dict[RaftGroupId, _Hold] = {}
         self._last_write_s = 0.0
-        self.is_retired = False
+        self.is_retired = self.is_draining = False
         self._files = files
         self._clock = clock
         self._executor = executor
@@ -127,6 +128,12 @@ class Checkpointer:
         self.is_retired = True
         self.start()
 
+    def drain(self) -> None:
+        """Remove the journal soon. The groups flush their own logs until then."""
+        if self._files.log is not None and self._files.first_kept_index() is None:
+            self.is_draining = True
+            self.start()
+
     async def stop(self) -> None:
         """Start no further work, and wait for the present one."""
         self._closing.set()
@@ -142,7 +149,9 @@ class Checkpointer:
     async def _run(self) -> None:
         while not self._closing.is_set():
             now_s = self._clock.monotonic_s()
-            must_go = self.is_retired or self._reserve.is_low
+            if self._files.first_kept_index() is not None:
+                self.is_draining = False  # a closed group may need the journal for a long time
+            must_go = self.is_retired or self.is_draining or self._reserve.is_low
             is_unused = now_s - self._last_write_s >= self._checkpoint_s
             if (must_go or is_unused) and self._is_unneeded() and await self._try_to_remove():
                 return
@@ -190,6 +199,8 @@ class Checkpointer:
 
     async def _try_to_remove(self) -> bool:
         is_removed = await self._remove()
+        if is_removed:
+            self.is_draining = False
         if self.is_retired:
             # A disk that fails or is full is not tried again at once.
             await self._pause(self._checkpoint_s)

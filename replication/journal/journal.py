@@ -31,7 +31,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.tasks import as_future
-from quorumlog.types import METADATA_GROUP, RaftGroupId
+from quorumlog.types import METADATA_GROUP, Offset, RaftGroupId
 
 
 @dataclass(slots=True)
@@ -91,6 +91,8 @@ class Journal:
         """The flush of a write, a rewrite, or the creation or removal of the journal, on the
         executor."""
         self._lone_writer = LoneWriter()
+        self._first_offsets: dict[RaftGroupId, Offset] | None = None
+        """The lowest offset of each group in the journal. None: this process has not created it."""
 
     @property
     def size_bytes(self) -> int:
@@ -109,6 +111,16 @@ class Journal:
             and config.fsync == FSYNC_ALWAYS
             and config.keys is self._files.keys
         )
+
+    def first_offset_of(self, group: RaftGroupId) -> Offset | None:
+        """The journal's files have no record of ``group`` before this offset. None: none at all."""
+        if self._first_offsets is None:
+            return None if self._files.log is None else Offset(0)
+        return self._first_offsets.get(group)
+
+    def drain(self) -> None:
+        """Remove the journal soon, unless a closed group needs it. A later write creates one."""
+        self._checkpointer.drain()
 
     def group_opened(self) -> None:
         """Look after the journal that an earlier process has left, if there is one."""
@@ -192,7 +204,10 @@ class Journal:
         """Returns the groups that it leaves out."""
         files = self._files
         # On a disk that is short of space, each group decides what it may take of the reserve.
-        is_usable = not (self._checkpointer.is_retired or self._reserve.is_low)
+        checkpointer = self._checkpointer
+        is_usable = not (
+            checkpointer.is_retired or checkpointer.is_draining or self._reserve.is_low
+        )
         if self._is_rewrite_due and is_usable:
             self._is_rewrite_due = False
             self._run(files.rewrite, self._retire_after)
@@ -204,6 +219,8 @@ class Journal:
                 return self._write_waiting(files.log, now_s)
         elif is_usable and self.is_allowed():
             self._checkpointer.note_write(now_s)
+            if files.log is None:
+                self._first_offsets = {}
             self._run(files.prepare, self._prepared)
             return []
         waiting, self._waiting = self._waiting, []
@@ -242,6 +259,9 @@ class Journal:
         for replica in members:
             if replica.group not in self._checkpointer.holds:
                 self._checkpointer.hold(replica.group, index, replica.persister.checkpoint)
+            if (first_offsets := self._first_offsets) is not None:
+                offset = entries[replica][0].header.base_offset
+                first_offsets[replica.group] = min(first_offsets.get(replica.group, offset), offset)
             if replica.log.deferral.needs_space:
                 self.preallocator.request(replica.log.deferral)
         try:
@@ -279,7 +299,10 @@ class Journal:
             return False
         removal = self._run(self._files.remove, self._retire_after)
         await asyncio.wait([removal])
-        return not removal.cancelled() and removal.exception() is None
+        is_removed = not removal.cancelled() and removal.exception() is None
+        if is_removed and self._files.log is None:
+            self._first_offsets = {}
+        return is_removed
 
     def _retire_after(self, error: Exception | None) -> None:
         if error is not None:

@@ -66,6 +66,7 @@ topic delete t --yes
 topic describe t
 topic list
 topic purge t --yes
+topic scavenge t
 topic trim t --partition 0 --before 1
 topic undelete t
 transaction abort id --yes

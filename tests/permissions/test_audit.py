@@ -68,6 +68,19 @@ async def test_the_file_has_changes_and_refusals_without_secrets(tmp_path):
     assert path.stat().st_mode & 0o077 == 0
 
 
+async def test_a_request_to_scavenge_has_one_record_however_long_it_waits(tmp_path):
+    path = tmp_path / "audit.log"
+    async with (
+        MemoryNode(audit_log=path, **token_settings(tmp_path)) as node,
+        AsyncClient(node.address) as client,
+    ):
+        await client.create_topic("prices", cleanup="compact")
+        await client.scavenge_topic("prices")
+    done = (each for each in records_in(path) if each["outcome"] == "OK")
+    calls = [each["call"].rpartition("/")[2] for each in done]
+    assert calls == ["CreateTopic", "Scavenge"]
+
+
 async def test_without_permissions_or_a_file_only_changes_of_permissions_are_logged():
     async with MemoryNode() as node, AsyncClient(node.address) as client:
         with capture_logs() as logs:

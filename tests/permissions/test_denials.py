@@ -127,6 +127,20 @@ def test_a_denial_of_delete_refuses_an_erasure(secured, tmp_path, may_write):
         store.close()
 
 
+def test_scavenging_needs_manage_and_no_denial_of_delete(secured):
+    topic = secured.name("scavenged")
+    secured.operator.create_topic(topic, config={"key_index": True, "cleanup": "scavenge"})
+    token = secured.token_of(Rule(topic, "write", f"topic:{topic}"))
+    with Client(secured.address, token=token) as client:
+        with pytest.raises(PermissionDenied):
+            client.scavenge_topic(topic)
+        secured.operator.permissions.add(Rule(topic, "manage", f"topic:{topic}"))
+        client.scavenge_topic(topic)
+        secured.operator.permissions.add(Rule(topic, "delete", f"topic:{topic}", "deny"))
+        with pytest.raises(PermissionDenied):
+            client.scavenge_topic(topic)
+
+
 # -- offsets -----------------------------------------------------------------------------------
 
 

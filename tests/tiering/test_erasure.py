@@ -2,10 +2,12 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 
+from quorumlog.admin import scavenging
 from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
 from quorumlog.log.format.batch import Draft, iterate_batches
@@ -16,6 +18,7 @@ from quorumlog.metadata import level_raise
 from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.bucket.storage import ObjectStorage
+from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.tiering import deletions
 from quorumlog.tiering.erasure import Obstacle
 from quorumlog.types import RecordData
@@ -126,6 +129,43 @@ async def test_a_stream_is_erased_from_objects_that_are_older_than_the_setting()
         await asyncio.sleep(LATE_UPLOAD_S + 1)
         assert store.with_events_of("gone") == []
         assert store.status() == (offset + 1, None, ())
+
+
+@pytest.mark.long
+@simulated
+async def test_a_request_erases_without_the_intervals_and_a_new_leader_continues_it():
+    async with Store() as store:
+        await store.opened(cleanup="scavenge")
+        for node in store.nodes.values():
+            erasure = node.controller._uploads._progress[store.group("t")].erasure
+            erasure._context = replace(erasure._context, config=RetentionConfig(interval_s=3600))
+        await asyncio.sleep(1)
+        await store.delete_stream("gone")
+        offset, _ = await scavenging.begin(store.broker, "t", 0, ANY_TOPIC)
+        await store.lead("t", "b")
+        progress = partial(scavenging.progress, store.nodes["b"].broker, "t", 0, ANY_TOPIC, offset)
+        assert store.with_events_of("gone")
+        async with asyncio.timeout(ROUND_S):
+            while any(await progress()):
+                await asyncio.sleep(0.1)
+        assert store.with_events_of("gone") == []
+        assert await store.versions("kept", "b") == list(range(80))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("truncates", [False, True])
+@simulated
+async def test_a_request_finds_a_last_truncation_that_has_left_the_disk(truncates):
+    async with Store() as store:
+        await store.opened(cleanup="scavenge")
+        await store.alter(local_retention_ms=1000)
+        await store.add(1, "kept")
+        if truncates:
+            await store.broker.truncate_key("t", 0, b"gone", 5)
+        last_index = store.replica().log.last_index
+        await asyncio.sleep(60)
+        assert store.replica().log.start_index > last_index
+        assert await scavenging.begin(store.broker, "t", 0, ANY_TOPIC) == (91, truncates)
 
 
 @pytest.mark.long

@@ -31,6 +31,32 @@ def client_of(node, release=None):
         node.terminate(90)
 
 
+def test_the_command_waits_until_the_bucket_has_no_deleted_event(tmp_path):
+    with running_s3() as s3:
+        url = s3.new_url()
+        bucket = s3.store(url)
+        settings = s3.environment() | {"QUORUMLOG_OBJECT_STORAGE": url}
+        addresses = {"listen": free_address(), "gossip": free_address()}
+        node = NodeProcess("a", tmp_path, environment=settings, **addresses)
+
+        def stored():
+            names = [each["path"] for page in obstore.list(bucket) for each in page]
+            return b"".join(bytes(obstore.get(bucket, each).bytes()) for each in names)
+
+        with client_of(node) as client:
+            limits = {"segment_bytes": 1 << 20, "local_retention_bytes": 1 << 20}
+            client.create_topic("s", config={"key_index": True, "cleanup": "scavenge", **limits})
+            store = client.event_store("s")
+            store.append("gone", NewEvent("secret", "noted"))
+            for _ in range(12):
+                store.append("kept", NewEvent("x" * 300_000, "noted"))
+            wait_for("the upload", lambda: b"secret" in stored(), 90)
+            store.delete("gone")
+            succeed([node.listen], "topic", "scavenge", "s")
+            assert b"secret" not in stored()
+            assert len(store.load("kept")) == 12
+
+
 def test_a_stream_is_erased_and_a_node_restored_from_an_earlier_backup_has_the_others(tmp_path):
     with running_s3() as s3:
         url = s3.new_url()

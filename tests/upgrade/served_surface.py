@@ -102,6 +102,8 @@ cluster raise-level
 cluster backup {directory}/backups
 topic restore spare {directory}/backups --as restored
 topic trim spare --partition 0 --before 0
+topic create latest --cleanup compact
+topic scavenge latest
 topic delete spare --yes
 topic undelete spare
 topic delete restored --yes --force

@@ -406,6 +406,8 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "ListTopics": CallRule(lists_topics=True, only_reads=True, cost=costs.VITAL),
         "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True, cost=costs.VITAL),
         "DeleteBefore": _topic(DELETE, is_audited=True, cost=costs.VITAL),
+        "Scavenge": _topic(DELETE, is_audited=True, cost=costs.VITAL),
+        "GetScavengeProgress": _topic(DELETE, cost=costs.VITAL),
         "Status": _cluster(DESCRIBE),
         "CanStop": _cluster(DESCRIBE),
         "PlanBalance": _cluster(DESCRIBE),

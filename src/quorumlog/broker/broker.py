@@ -104,9 +104,11 @@ if TYPE_CHECKING:
     from quorumlog.control.placement.balance import Plan
     from quorumlog.log.format.transaction_end import TransactionEnd
     from quorumlog.log.key_index.search import Search
+    from quorumlog.partition.bucket.reader import BucketReader
     from quorumlog.partition.record_counts import Unread
     from quorumlog.partition.transaction_state import OpenTransaction
     from quorumlog.protocol._pb.peer_pb2 import AcceptLossRequest
+    from quorumlog.replication.catch_up.clean_points import CleanPoints
     from quorumlog.status.reports.copies import Copy
     from quorumlog.status.reports.led_groups import LedGroups
     from quorumlog.status.reports.replacements import Replacement
@@ -215,6 +217,18 @@ class Broker:
     @property
     def object_check(self) -> "ObjectCheck":
         return self._controller.object_check
+
+    @property
+    def clean_points(self) -> "CleanPoints":
+        return self._host.clean_points
+
+    @property
+    def bucket_reader(self) -> "BucketReader":
+        return self._controller.bucket_reader
+
+    def hurry_erasure(self, group: RaftGroupId, offset: int) -> bool:
+        """See ``UploadReconciler.hurry_erasure``."""
+        return self._controller.hurry_erasure(group, offset)
 
     @property
     def metadata(self) -> MetadataState:

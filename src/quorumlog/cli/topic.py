@@ -30,6 +30,7 @@ from quorumlog.cli.output import (
     print_table,
     time_ago,
 )
+from quorumlog.cli.progress_line import with_progress
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.reports.exact_offsets import with_exact_offsets
@@ -39,6 +40,7 @@ from quorumlog.protocol.names import is_internal_table
 from quorumlog.runtime.tasks import gather
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.scavenging import ScavengeReport
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.models import PartitionInfo, ReplicaInfo, TopicInfo
     from quorumlog.client.reports.topic_consumers import TopicConsumers
@@ -558,6 +560,42 @@ def trim(
         print_json({"topic": name, "partition": partition, "log_start_offset": start})
     else:
         print_line(f"topic {name}, partition {partition} begins at offset {start}")
+
+
+@topic.command()
+@click.argument("name")
+@client_options
+@pass_context
+def scavenge(context: CliContext, name: str) -> int:
+    """Remove deleted events from the disks now.
+
+    Needs cleanup scavenge. A topic with cleanup compact is compacted instead. Waits until the
+    records have left all replicas and object storage, and exits with 1 if some may remain. After
+    Ctrl-C, the nodes continue. Truncated events are removed only once another event follows in the
+    store.
+    """
+    from quorumlog.client.admin.scavenging import TopicScavenge
+
+    async def work(client: "AsyncClient") -> "ScavengeReport":
+        running = TopicScavenge(client, name)
+        return await with_progress(running.run(), lambda: _scavenged(running.report), context.json)
+
+    report = with_client(context, work)
+    if context.json:
+        print_json(dataclasses.asdict(report))
+    elif report.is_complete:
+        print_line(f"topic {name} is scavenged: its deleted records are removed")
+    else:
+        for error in report.errors:
+            print_line(error)
+        print_line(f"topic {name} may still have deleted records")
+    return 0 if report.is_complete else 1
+
+
+def _scavenged(report: "ScavengeReport") -> str:
+    finished = sum(each.is_finished for each in report.partitions)
+    partitions = plural(len(report.partitions), "partition")
+    return f"{finished} of {partitions} finished, waiting for {report.awaited}"
 
 
 def _given(settings: dict[str, Any]) -> dict[str, Any]:

@@ -245,6 +245,24 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
         return Permissions(self._nodes, self._request_timeout_s)
 
+    async def scavenge_topic(self, name: str, *, timeout_s: float | None = None) -> None:
+        """Remove the deleted and truncated streams of an event store now, and return when they have
+        left all replicas and object storage. That includes the snapshots of their aggregates. A
+        topic with cleanup ``compact`` is compacted instead.
+
+        Args:
+            timeout_s: None: no limit. The nodes continue after a timeout.
+
+        Raises:
+            InvalidArgument: the topic has cleanup ``delete``, or is a table.
+            Unavailable: deleted records may remain: a replica does not respond, or no record
+                follows a truncation yet. All others are removed.
+            UnknownTopic, NodeTooOld, TimedOut
+        """
+        from quorumlog.client.admin.scavenging import scavenge
+
+        await scavenge(self, name, timeout_s)
+
     async def whoami(self) -> "lazy.Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         from quorumlog.client.admin.permissions import whoami

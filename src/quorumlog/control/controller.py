@@ -343,7 +343,7 @@ class Controller:
             config=retention,
         )
         self.purge_waits_for = self._compaction.purge_waits_for
-        self._host.clean_points.on_purge_awaited = self._local_compaction_loop.trigger
+        self._host.clean_points.on_awaited = self._local_compaction_loop.trigger
         self._host.clean_points.on_emptied = self._replica_loop.trigger
         self._trimming = LogTrimming(
             replica=lambda: self.replica,
@@ -812,6 +812,9 @@ class Controller:
 
     def erasure_status(self, group: RaftGroupId) -> "ErasureStatus | None":
         return self._uploads.erasure_status(group)
+
+    def hurry_erasure(self, group: RaftGroupId, offset: int) -> bool:
+        return self._uploads.hurry_erasure(group, offset)
 
     def cluster_time_ms(self) -> int:
         """The time in ms since 1970 by the clocks of all nodes, or by this node's while the others

@@ -488,6 +488,11 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._check_open()
         return await self._executors.maintenance.run(self._log.housekeep)
 
+    async def _scavenge(self) -> None:
+        """For ``AsyncEventStore.scavenge``."""
+        self._check_open()
+        await self._executors.maintenance.run(self._log._scavenge)
+
     async def backup(self, target: PathArgument) -> "lazy.CopiedLog":
         """See :meth:`quorumlog.EmbeddedLog.backup`. Deletion and compaction continue in the
         meantime."""

@@ -1,6 +1,7 @@
 """The background threads of an embedded log: interval syncs, maintenance and scrubbing."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from threading import Lock, Thread
 from typing import TYPE_CHECKING, Final
 
@@ -20,7 +21,9 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.unpatched import Empty, SimpleQueue, thread_queue
 
 if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import Compactor
     from quorumlog.log.cleaning.compaction_pass import OnRemoved
+    from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
     from quorumlog.log.inspection.damage import Finding
 
@@ -102,38 +105,57 @@ class Syncer:
                 self.written()
 
 
-def create_maintenance(
-    log: Log,
-    commits: GroupCommit,
-    disk: Disk,
-    directory: str,
-    config: LogConfig,
-    options: Options,
-    clock: Clock,
-    stop: Stop,
-    on_removed: "OnRemoved | None",
-) -> "MaintenanceTask":
-    """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it.
-    ``on_removed``: see :class:`Compactor`."""
+@dataclass(frozen=True, slots=True)
+class Cleaning:
+    """What the retention and compaction of a log need. ``stop`` interrupts them. For
+    ``on_removed``, see :class:`Compactor`."""
+
+    log: Log
+    commits: GroupCommit
+    disk: Disk
+    directory: str
+    config: LogConfig
+    options: Options
+    clock: Clock
+    stop: Stop
+    on_removed: "OnRemoved | None"
+
+    def scavenge(self) -> None:
+        """Remove the records that tombstones and truncations have deleted so far, also if
+        ``options`` has no compaction. Blocks. No maintenance may run meanwhile."""
+        from quorumlog.log.cleaning.compaction_plan import Compaction
+        from quorumlog.protocol.retention import Retention
+
+        self.log.roll()
+        self.commits.flush()
+        settings = replace(self.options.compaction or Compaction(), keeps_history=True)
+        self.compactor(settings).run_now(self.options.retention or Retention())
+
+    def compactor(self, settings: "Compaction") -> "Compactor":
+        from quorumlog.log.cleaning.compaction import Compactor
+
+        return Compactor(
+            self.log,
+            self.disk,
+            self.directory,
+            self.config.segment_bytes,
+            settings,
+            self.clock,
+            self.stop,
+            self.config.keys,
+            self.on_removed,
+        )
+
+
+def create_maintenance(cleaning: Cleaning) -> "MaintenanceTask":
+    """The task that applies the retention and compaction of the log's options."""
     from quorumlog.log.cleaning.maintenance import MaintenanceTask
     from quorumlog.protocol.retention import Retention
 
-    compactor = None
-    if options.compaction is not None:
-        from quorumlog.log.cleaning.compaction import Compactor
-
-        compactor = Compactor(
-            log,
-            disk,
-            directory,
-            config.segment_bytes,
-            options.compaction,
-            clock,
-            stop,
-            config.keys,
-            on_removed,
-        )
-    return MaintenanceTask(log, options.retention or Retention(), compactor, clock, commits.flush)
+    settings, retention = cleaning.options.compaction, cleaning.options.retention or Retention()
+    compactor = None if settings is None else cleaning.compactor(settings)
+    flush = cleaning.commits.flush
+    return MaintenanceTask(cleaning.log, retention, compactor, cleaning.clock, flush)
 
 
 class MaintenanceThread:

@@ -9,13 +9,13 @@ compact and scrub. Below all of them is the same ``Log`` that stores a replica o
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog import lazy
 from quorumlog.embedded.background import (
+    Cleaning,
     MaintenanceThread,
     ScrubThread,
     Stop,
@@ -192,8 +192,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             )
             # The index compresses the batches after it has added the versions.
             self._drafter = Drafter(None)
-        self._create_maintenance = partial(
-            create_maintenance,
+        self._cleaning = Cleaning(
             self._log,
             self._commits,
             disk,
@@ -207,7 +206,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         # Without retention and compaction, their modules are loaded only by `housekeep`.
         self._maintenance: MaintenanceTask | None = None
         if options.retention is not None or options.compaction is not None:
-            self._maintenance = self._create_maintenance()
+            self._maintenance = create_maintenance(self._cleaning)
 
     def _start_threads(self, disk: Disk, config: LogConfig, clock: Clock, options: Options) -> None:
         if config.fsync == FSYNC_INTERVAL:
@@ -588,10 +587,16 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """
         self._check_open()
         with self._maintenance_mutex:
-            self._maintenance = self._maintenance or self._create_maintenance()
+            self._maintenance = self._maintenance or create_maintenance(self._cleaning)
             report = self._waking(self._maintenance.run_once)
         self.last_housekeeping = report
         return report
+
+    def _scavenge(self) -> None:
+        """For ``EventStore.scavenge``."""
+        self._require_keyed()
+        with self._maintenance_mutex:
+            self._waking(self._cleaning.scavenge)
 
     def close(self) -> None:
         """Make everything durable and close the log. Reads that follow it end.

@@ -445,6 +445,15 @@ class AsyncEventStore:
         await self._drop_copies(stream)
         return True
 
+    async def scavenge(self) -> None:
+        """Remove the deleted and truncated events from the disk now, and return when they are gone.
+
+        It may read the whole store, so call it once after many deletions. ``STREAM_DELETED`` events
+        stay. In a topic, this needs cleanup ``scavenge``, and raises as ``scavenge_topic`` of the
+        client does.
+        """
+        await self._log._scavenge()
+
     async def forget(self, subject: str | UUID | int) -> bool:
         """Delete the key of a subject, and return whether there was one.
 

@@ -11,6 +11,7 @@ import google.protobuf.json_format
 
 import quorumlog.admin.cluster
 import quorumlog.admin.new_partitions
+import quorumlog.admin.scavenging
 import quorumlog.api.admin.cluster_status
 import quorumlog.api.admin.loss_acceptance
 import quorumlog.api.admin.machine_status

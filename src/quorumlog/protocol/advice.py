@@ -38,7 +38,7 @@ _ACTIONS: Final = {
     "append events": ("AppendKeyed AppendKeyedStream AppendKeyedGroup AppendKeyedGroupStream"),
     "delete events": "TruncateKey",
     "produce records": "InitProducer Produce ProduceAt ProduceStream",
-    "delete records": "DeleteBefore",
+    "delete records": "DeleteBefore Scavenge GetScavengeProgress",
     "fence a partition": "Fence",
     "change a checkpoint": "SetCheckpoint SetFencedCheckpoint ForgetCheckpoint",
     "create a topic, event store, table, group or queue": "CreateTopic CreateSharedGroup",

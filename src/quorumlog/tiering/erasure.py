@@ -193,6 +193,14 @@ class PartitionErasure:
             self._is_working = True
             context.tasks.start(self._work(partition), "erasure")
 
+    def hurry(self, offset: int) -> bool:
+        """Whether this leader has erased the deletions before ``offset``, except from late uploads.
+        Otherwise the next visit does not wait for the interval."""
+        if self._leader is not None and self._leader.erased_to >= offset:
+            return True
+        self._due_s = 0.0
+        return False
+
     def status(self, catalog: Catalog, cleanup: str) -> ErasureStatus | None:
         """At the leader. None: the cleanup of the partition does not concern the bucket."""
         if cleanup not in (COMPACT, SCAVENGE):
@@ -252,6 +260,7 @@ class _Leader:
 
     Attributes:
         unscavenged_objects: the objects from ``scavenged_to`` to the end of their page.
+        erased_to: step 5 was taken once for the deletions before this offset.
     """
 
     def __init__(
@@ -263,6 +272,7 @@ class _Leader:
     ) -> None:
         self.term = partition.replica.core.term
         self.unscavenged_objects: Sequence[Extent] = ()
+        self.erased_to = Offset(0)
         self._context = context
         self._partition = partition
         self._replica = partition.replica
@@ -501,6 +511,7 @@ class _Leader:
             self._has_unlisted = False
         await self._forget_removed_folders()
         erasure = self._catalog.erasure
+        self.erased_to = erasure.next_offset
         if erasure.complete_to == erasure.next_offset:
             return
         if self._settling is None:

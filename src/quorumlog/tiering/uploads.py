@@ -225,6 +225,21 @@ class UploadReconciler:
             return None
         return progress.erasure.status(catalog, self._metadata.topic_of(group).config.cleanup)
 
+    def hurry_erasure(self, group: RaftGroupId, offset: int) -> bool:
+        """At the leader, when no replica has records that were deleted before ``offset``: whether
+        no object has any. Otherwise the erasure continues at the next visit."""
+        replica, progress = self._host.replicas.get(group), self._progress.get(group)
+        if replica is None:
+            return False
+        if catalog_of(replica) is None:
+            # A first upload may have read the log before it was clean.
+            return progress is None or not progress.is_working
+        if self._metadata.topic_of(group).config.cleanup != SCAVENGE:
+            return True
+        if progress is None or progress.replica is not replica:
+            return False
+        return progress.erasure.hurry(offset)
+
     async def reconcile(self) -> float | None:
         """Visit each partition that has local retention or objects, and start the work that is due.
 

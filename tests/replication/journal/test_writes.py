@@ -60,6 +60,31 @@ async def test_an_only_voter_needs_one_sync_too_if_the_event_loop_flushes():
 
 
 @simulated
+async def test_a_drained_journal_forgets_its_records_while_writes_continue():
+    node = Node()
+    await node.start()
+    journal, group = node.host.journal, RaftGroupId(1)
+    assert journal.first_offset_of(group) is None
+    await node.write_together()
+    end = node.replica(group).log.end_offset
+    assert journal.first_offset_of(group) < end
+
+    async def drain():
+        journal.drain()
+
+    await node.run(drain())
+    for _ in range(20):
+        await node.write()
+        await node.wait(CHECKPOINT_S / 100)
+    await node.write_together()
+    assert journal.first_offset_of(group) >= end
+    node.crash()
+    await node.start()
+    node.check_complete()
+    assert node.host.journal.first_offset_of(group) == 0  # it cannot know an earlier journal
+
+
+@simulated
 async def test_a_fetch_from_a_segment_continues_with_the_batches_that_are_not_written_yet():
     node = Node()
     await node.start()

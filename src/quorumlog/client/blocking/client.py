@@ -721,6 +721,22 @@ class Client(Coordinator):
         """
         self._background.run(self._client.backup(path, keys=keys))
 
+    def scavenge_topic(self, name: str, *, timeout_s: float | None = None) -> None:
+        """Remove the deleted and truncated streams of an event store now, and return when they have
+        left all replicas and object storage. That includes the snapshots of their aggregates. A
+        topic with cleanup ``compact`` is compacted instead.
+
+        Args:
+            timeout_s: None: no limit. The nodes continue after a timeout.
+
+        Raises:
+            InvalidArgument: the topic has cleanup ``delete``, or is a table.
+            Unavailable: deleted records may remain: a replica does not respond, or no record
+                follows a truncation yet. All others are removed.
+            UnknownTopic, NodeTooOld, TimedOut
+        """
+        self._background.run(self._client.scavenge_topic(name, timeout_s=timeout_s))
+
     def whoami(self) -> "lazy.Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         return self._background.run(self._client.whoami())

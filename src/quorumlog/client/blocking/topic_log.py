@@ -57,6 +57,9 @@ class TopicLog(Handle):
     def _read_page(self, read: KeyRead) -> RecordPage:
         return self._background.run_direct(self._log._read_page(read))
 
+    def _scavenge(self) -> None:
+        self._background.run(self._log._scavenge())
+
     def _check_may_erase(self) -> None:
         self._background.run(self._log._check_may_erase())
 

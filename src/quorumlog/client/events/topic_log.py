@@ -115,6 +115,12 @@ class AsyncTopicLog:
             self._topic, key, before_version, self._fencing_token, topic_id, EVENT_PARTITION
         )
 
+    async def _scavenge(self) -> None:
+        from quorumlog.client.admin.scavenging import scavenge
+
+        await self._open()
+        await scavenge(self._client, self._topic, None)
+
     async def _check_may_erase(self) -> None:
         """Raise PermissionDenied if a rule denies deleting events. An erasure changes only the key
         file, so this asks the cluster with a truncation that deletes nothing."""

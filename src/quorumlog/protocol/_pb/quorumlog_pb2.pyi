@@ -1450,6 +1450,48 @@ class DeleteBeforeResponse(_message.Message):
     log_start_offset: int
     def __init__(self, log_start_offset: _Optional[int] = ...) -> None: ...
 
+class ScavengeRequest(_message.Message):
+    __slots__ = ("topic", "partition", "topic_id")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    topic_id: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class ScavengeResponse(_message.Message):
+    __slots__ = ("before_offset", "ends_in_truncation")
+    BEFORE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    ENDS_IN_TRUNCATION_FIELD_NUMBER: _ClassVar[int]
+    before_offset: int
+    ends_in_truncation: bool
+    def __init__(self, before_offset: _Optional[int] = ..., ends_in_truncation: bool = ...) -> None: ...
+
+class GetScavengeProgressRequest(_message.Message):
+    __slots__ = ("topic", "partition", "topic_id", "before_offset")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    topic_id: int
+    before_offset: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ..., before_offset: _Optional[int] = ...) -> None: ...
+
+class GetScavengeProgressResponse(_message.Message):
+    __slots__ = ("cleaning", "missing", "in_bucket", "former_folders")
+    CLEANING_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    IN_BUCKET_FIELD_NUMBER: _ClassVar[int]
+    FORMER_FOLDERS_FIELD_NUMBER: _ClassVar[int]
+    cleaning: _containers.RepeatedScalarFieldContainer[str]
+    missing: _containers.RepeatedScalarFieldContainer[str]
+    in_bucket: bool
+    former_folders: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cleaning: _Optional[_Iterable[str]] = ..., missing: _Optional[_Iterable[str]] = ..., in_bucket: bool = ..., former_folders: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class AssignReplicasRequest(_message.Message):
     __slots__ = ("topic", "partition", "replicas", "unpinned")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
