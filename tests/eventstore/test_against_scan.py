@@ -1,4 +1,5 @@
 """Every indexed read equals a plain scan of the log, whatever has happened to the store.
+A read during a change returns a state that its stream once had.
 
 ``SCAN_SEEDS=100`` gives the slow test more seeds. The output of a failure lists its steps.
 """
@@ -10,7 +11,7 @@ import pytest
 from quorumlog.eventstore import NewEvent
 from support.scanned_stores import WAIT_S, opened
 from support.store_lives import LIVES
-from support.store_program import use_small_runs
+from support.store_program import use_small_pages, use_small_runs
 from support.waiting import wait_for
 
 SEEDS = int(os.environ.get("SCAN_SEEDS", "4"))
@@ -19,8 +20,9 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(autouse=True)
-def small_runs(monkeypatch):
+def small_runs_and_pages(monkeypatch):
     use_small_runs(monkeypatch.setattr)
+    use_small_pages(monkeypatch.setattr)
 
 
 def has_runs_and_positions(life):

@@ -119,6 +119,8 @@ class History:
                     self._first_positions[stream] = first.position
             case ["trimmed", start]:
                 self.rows = [row for row in self.rows if row.position >= start]
+            case ["lost", start, end]:
+                self.rows = [row for row in self.rows if not start <= row.position < end]
             case ["scavenged"]:
                 self.is_scavenged = True
             case _:
@@ -238,8 +240,9 @@ class ScannedStore:
             owner.housekeep()
             assert is_gone()
 
-    def trim(self):
-        start = self._rng.choice(self.history.rows[: len(self.history.rows) // 2]).position
+    def trim(self, start=None):
+        if start is None:
+            start = self._rng.choice(self.history.rows[: len(self.history.rows) // 2]).position
         if isinstance(self._owner, quorumlog.Client):
             self._owner.delete_before(TOPIC, 0, start, force=True)
         else:

@@ -17,18 +17,30 @@ from unittest.mock import patch
 
 import quorumlog
 from examples.local_cluster import LocalCluster, Place, free_address
+from quorumlog.log.inspection.dump import DumpedBatch, dump
+from quorumlog.log.inspection.verify import verify
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.protocol.shared_directory import is_served
+from quorumlog.runtime.system import SystemDisk
 from support import store_program
 from support.command_line import succeed
+from support.concurrent_reads import concurrent_reads
 from support.scanned_stores import DAY_MS, TOPIC, WAIT_S, ScannedStore, opened
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_6, environment_of
 
 _PROGRAM = (sys.executable, store_program.__file__)
+_GROUP = "groups/1"
+"""The replica of the topic. The snapshots of aggregates get a later one."""
 
 
 class Life:
-    STEPS = ("follow", "restart", "crash", "damage", "damage_in_use", "outdate", "scavenge", "trim")
+    STEPS = (
+        *("follow", "restart", "crash", "damage", "damage_in_use", "outdate", "scavenge", "trim"),
+        *("change_in_use", "verify"),
+    )
+    CHANGES = ("_truncate_most", "_delete_busy", "_trim_most", "scavenge", "_damage_files")
+    """What happens during reads."""
 
     def __init__(self, root, seed, *, compresses=False, encrypts=False):
         self.root, self.rng = root, Random(seed)
@@ -37,6 +49,7 @@ class Life:
         self.settings = {"compression": "zstd" if compresses else None, "keys": self.keys}
         self._open = ExitStack()
         self._earlier_files = []
+        self._may_have_wrong_files = False
         if self.keys:
             succeed([], "log", "new-key", self.keys)
         self.prepare()
@@ -58,9 +71,27 @@ class Life:
     @contextmanager
     def closed(self):
         self.close()
+        self._verify_index()
         self._earlier_files.append({path: path.read_bytes() for path in self.derived_files()})
         yield
         self.open()
+
+    def _verify_index(self):
+        """An index that nobody has harmed is never reported."""
+        if not self._may_have_wrong_files:
+            ring = KeyRing.load(self.keys) if self.keys else None
+            reports = verify(SystemDisk(), str(self.data), ring=ring)
+            assert [
+                it for log in reports for it in log.findings if "key index" in it.expected
+            ] == []
+
+    def _repair_files(self):
+        succeed([], "log", "repair", str(self.data), "--yes", *self._key_options())
+        self._may_have_wrong_files = False
+        self._verify_index()
+
+    def _key_options(self):
+        return [f"--keys={self.keys}"] if self.keys else []
 
     def derived_files(self):
         return sorted(
@@ -98,6 +129,7 @@ class Life:
         with self.closed():
             scavenges = self.scanned.history.is_scavenged
             self.work_elsewhere(scavenges=scavenges, last_step=self.rng.randint(1, 100))
+            self._verify_index()
         self.scanned.continue_after_kill()
 
     def convert(self):
@@ -127,7 +159,47 @@ class Life:
         with ThreadPoolExecutor(len(readers)) as threads:
             list(threads.map(ScannedStore.check, readers))
 
+    def change_in_use(self):
+        """Other threads read while streams lose events in each possible way."""
+        rng = self.rng
+        with concurrent_reads(self.scanned, self.journal, [rng.random() for _ in range(2)]):
+            for change in rng.sample(self.CHANGES, len(self.CHANGES)):
+                self.scanned.append(200)
+                print(f"  {change}")
+                getattr(self, change)()
+                self.scanned.append(20)
+
+    def _truncate_most(self):
+        self.scanned.truncate("busy", self.scanned.history.next_versions()["busy"] - 3)
+
+    def _delete_busy(self):
+        self.scanned.delete("busy")
+
+    def _trim_most(self):
+        """A stream that loses all its events begins at version 0 again."""
+        self.scanned.trim(self.scanned.history.end - self.rng.choice([1, 20]))
+
+    def verify(self):
+        """A repair leaves no wrong index, whatever has happened to its files."""
+        with self.closed():
+            self._repair_files()
+
+    def repair(self):
+        """The only copy of a batch is damaged, and a repair gives up its events."""
+        scanned, count = self.scanned, self.rng.choice([1, 20])
+        scanned.append(count)
+        end = scanned.history.end
+        if self.rng.random() < 0.5:
+            scanned.append(20)  # so that some streams get a hole
+        scanned.check()
+        with self.closed():
+            _damage_batch(self.log_directory, lambda found: found[end - count])
+            self._repair_files()
+            scanned.history.note("lost", end - count, end)
+            self._earlier_files.clear()  # only verify can tell that these are wrong
+
     def _damage_files(self):
+        self._may_have_wrong_files = True
         rng = Random(self.rng.random())  # the number of files must not change the later steps
         harm, share = rng.choice([_flip, _flip, _zero, _cut, _delete]), rng.choice([0.3, 1])
         for path in self.derived_files():
@@ -141,6 +213,7 @@ class Life:
         self.scanned.write()
         rng = Random(self.rng.random())
         with self.closed():
+            self._may_have_wrong_files = True
             if rng.random() < 0.5:
                 for path in self.derived_files():
                     path.unlink()
@@ -163,6 +236,7 @@ class Life:
             self.journal.write_bytes(journal)
         self.scanned.write(self.rng.choice([0, 8, 16]))
         with self.closed():
+            self._may_have_wrong_files = True
             _put_back(given_up)
 
     def scavenge(self):
@@ -176,16 +250,18 @@ class Life:
 
 
 class BareLife(Life):
-    STEPS = (*Life.STEPS, "roll_back")
+    STEPS = (*Life.STEPS, "roll_back", "repair")
 
     def prepare(self):
+        self.log_directory = self.data
         self.address = str(self.data)
 
 
 class DirectoryLife(Life):
-    STEPS = (*Life.STEPS, "roll_back", "share")
+    STEPS = (*Life.STEPS, "roll_back", "repair", "share")
 
     def prepare(self):
+        self.log_directory = self.data / _GROUP
         self.address = f"file:{self.data}?exclusive=1"
         self.data.mkdir()
         lines = [f"{name} = {value!r}\n" for name, value in self.node_settings().items()]
@@ -202,6 +278,7 @@ class DirectoryLife(Life):
 
 class ClusterLife(Life):
     STEPS = (*Life.STEPS, "upload", "upload", "recover")
+    CHANGES = (*Life.CHANGES, "_begin_upload", "_repair_batch")
 
     def prepare(self):
         self.bucket = self.root / "bucket"
@@ -250,12 +327,29 @@ class ClusterLife(Life):
         leader.start()
         leader.wait_serving(WAIT_S)
 
+    def change_in_use(self):
+        super().change_in_use()
+        self._end_upload()
+
+    def _repair_batch(self):
+        """The leader gets a damaged batch from another replica."""
+        if len(self.cluster.nodes) > 1:
+            rng = Random(self.rng.random())
+            _damage_batch(self.leader().data / _GROUP, lambda found: rng.choice([*found.values()]))
+            succeed(self.cluster.servers, "cluster", "scrub", TOPIC)
+
     def upload(self):
+        self._begin_upload()
+        self.scanned.check()
+        self._end_upload()
+
+    def _begin_upload(self):
         before = set(self.bucket.glob("*/*/*/*-*"))
         self.scanned.append(300)
         self.owner.alter_topic(TOPIC, config={"local_retention_ms": 100})
         wait_for("an upload", lambda: set(self.bucket.glob("*/*/*/*-*")) - before, WAIT_S)
-        self.scanned.check()
+
+    def _end_upload(self):
         self.owner.alter_topic(TOPIC, config={"local_retention_ms": DAY_MS})
 
     def recover(self):
@@ -264,7 +358,7 @@ class ClusterLife(Life):
             return
         survivor = self.rng.choice(self.cluster.nodes)
         self.scanned.append()
-        [replica] = survivor.data.glob("groups/[1-9]*")
+        replica = survivor.data / _GROUP
 
         def has_all():
             with quorumlog.follow(replica, keys=self.keys) as log:
@@ -273,8 +367,7 @@ class ClusterLife(Life):
         wait_for("the survivor's copy", has_all, WAIT_S)
         with self.closed():
             options = [f"--data-dir={survivor.data}", f"--object-storage={self.bucket}"]
-            options += [f"--keys={self.keys}"] if self.keys else []
-            succeed([], "cluster", "recover", "--yes", *options)
+            succeed([], "cluster", "recover", "--yes", *options, *self._key_options())
             self.cluster.nodes = [survivor]
         self.scanned.append()
 
@@ -285,6 +378,22 @@ LIVES = {"bare": BareLife, "directory": DirectoryLife, "cluster": ClusterLife}
 def conversion_held_at(position):
     """For the stores that are opened within this block."""
     return patch.dict(os.environ, {store_program.HOLD: str(position)})
+
+
+def _damage_batch(directory, choose):
+    """``choose`` gets the batches with records, by their first offsets."""
+    batches = (it for it in dump(SystemDisk(), str(directory)) if isinstance(it, DumpedBatch))
+    found = {
+        it.stored.header.base_offset: it
+        for it in batches
+        if it.stored.header.record_count and it.stored.body
+    }
+    if found:
+        batch = choose(found)
+        # A running node may have removed the segment.
+        with suppress(FileNotFoundError), open(batch.file, "r+b") as file:
+            file.seek(batch.byte_position + len(batch.stored.head))
+            file.write(bytes(byte ^ 0xFF for byte in batch.stored.body[:8]))
 
 
 def _put_back(files):

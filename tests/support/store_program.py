@@ -1,6 +1,6 @@
 """The other processes of ``store_lives.py``. They also run with release 0.6.
 
-store_program.py serve COMMAND...    runs the command of a node with small runs
+store_program.py serve COMMAND...    runs the command of a node with small runs and pages
 store_program.py work JSON           calls ``work`` with these arguments
 """
 
@@ -35,6 +35,13 @@ def use_small_runs(assign=setattr):
     assign(layers, "SMALL_RUN_BYTES", 2048)
     assign(index, "_STEP_BYTES", 8192)
     assign(index.KeyIndex, "needs_maintenance", unless_held)
+
+
+def use_small_pages(assign=setattr):
+    """A read of a stream then takes a page for about twenty events."""
+    from quorumlog.log.key_index import reading
+
+    assign(reading, "PAGE_BYTES", 4096)
 
 
 def kill_at(step):
@@ -73,6 +80,7 @@ if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
     if not quorumlog.__version__.startswith("0.6."):
         use_small_runs()
+        use_small_pages()
     if sys.argv[1] == "work":
         work(**json.loads(sys.argv[2]))
     else:
