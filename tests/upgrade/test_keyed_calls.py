@@ -144,3 +144,16 @@ async def test_no_read_is_torn_with_a_node_that_does_not_name_the_end_of_a_strea
     with _running(tmp_path, listen, free_address(), RELEASE_0_7):
         async with AsyncClient(listen) as client:
             await check_all_reads(client.event_store("events"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("older", [RELEASE_0_6, RELEASE_0_7])
+async def test_a_subscription_gets_exactly_its_stream_from_an_older_node(tmp_path, older):
+    listen = free_address()
+    with _running(tmp_path, listen, free_address(), older):
+        async with AsyncClient(listen) as client:
+            store = client.event_store("events")
+            await store.append_batch([(f"a-{n}", NewEvent(n, "t")) for n in range(500)])
+            await store.delete("a-1")
+            async with store.subscribe(stream="a-1") as subscription:
+                assert [(await anext(subscription)).position for _ in range(3)] == [1, 500, 501]

@@ -6,6 +6,7 @@ import pytest
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming import pull_reader
+from quorumlog.client.consuming.reader import PartitionReader
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from quorumlog.runtime import pacer
@@ -142,3 +143,63 @@ async def test_a_read_ahead_that_fails_or_is_cancelled_loses_no_event(monkeypatc
             await asyncio.sleep(1 if turn < 20 else 0)
         assert events == list(range(40))
         assert errors < 2
+
+
+@simulated
+async def test_nothing_keeps_running_for_a_reader_that_was_dropped(monkeypatch) -> None:
+    def readers() -> int:
+        return sum(each.get_name() == "consume-t-0" for each in asyncio.all_tasks())
+
+    cluster = HookedCluster(nodes=1)
+    async with client_of(cluster) as client:
+        store = await store_with_history(client, monkeypatch)
+        short, long, live = store.read_all(), store.read_all(), store.subscribe("latest")
+        await anext(short)
+        for _ in range(20):
+            await anext(long)
+        await anext(live)
+        with pytest.raises(TimeoutError):
+            await live.next_batch(1)
+        assert readers() == 2
+        await asyncio.sleep(pull_reader.LINGER_S + 1)
+        assert readers() == 0
+        assert [event.data async for event in long] == [*range(20, 40)]
+
+
+@simulated
+async def test_subscriptions_without_a_filter_make_no_call_for_an_event() -> None:
+    cluster = HookedCluster(nodes=1)
+    async with client_of(cluster) as client:
+        store = await store_with_an_event(client)
+        subscriptions = [store.subscribe("latest") for _ in range(10)]
+        await asyncio.gather(*map(anext, subscriptions))
+        for number in range(5):
+            waiting = asyncio.gather(*map(anext, subscriptions))
+            await asyncio.sleep(1)
+            cluster.calls.clear()
+            await store.append("a", NewEvent(number, "noted"))
+            assert [event.data for event in await waiting] == 10 * [number]
+            await asyncio.sleep(1)
+            assert not {method for _, method in cluster.calls} & {"Fetch", "Consume", "Tail"}
+
+
+@pytest.mark.parametrize("allow_follower", [False, True])
+@simulated
+async def test_a_timeout_means_that_nothing_was_appended(allow_follower, monkeypatch) -> None:
+    """The events are committed, but do not reach the reader that waits for them."""
+
+    def deaf(reader: PartitionReader, response) -> bool:
+        return reader.options.follow or accept(reader, response)
+
+    accept = PartitionReader._accept
+    monkeypatch.setattr(PartitionReader, "_accept", deaf)
+    cluster = HookedCluster()
+    async with client_of(cluster) as client:
+        store = await store_with_an_event(client)
+        subscription = store.subscribe("latest", allow_follower=allow_follower)
+        await anext(subscription)
+        for number in range(3):
+            with pytest.raises(TimeoutError):
+                await subscription.next_batch(1)
+            await store.append("a", NewEvent(number, "noted"))
+            assert [event.data for event in await subscription.next_batch(0)] == [number]

@@ -182,6 +182,8 @@ class PartitionReader(Generic[V]):
         """Whether the last response has offered the shared stream."""
         self._subscribed_at = ""
         """The node of its last subscription to a shared stream."""
+        self._is_in_fetch = False
+        """``Nodes`` counts the failures of that call for the metrics."""
         self._failures = 0
         """The attempts that have failed since the last response."""
         self._released_offset = offset
@@ -397,7 +399,7 @@ class PartitionReader(Generic[V]):
         self._progress_s = self._clock.time()
         while not self.ended:
             self._enter(ReaderState.FINDING_LEADER)
-            address = ""
+            address, self._is_in_fetch = "", False
             try:
                 address = await self._services.routes.leader(
                     self.topic, self.partition, avoid, self.topic_id
@@ -406,7 +408,7 @@ class PartitionReader(Generic[V]):
                 continue
             except QuorumlogError as error:
                 failure = error
-            if self._metrics is not None and address:
+            if self._metrics is not None and address and not self._is_in_fetch:
                 self._metrics.requests.count_error(_METHOD, failure.reason)
             if self._state is ReaderState.ENDED:  # the failure came after the last record
                 return
@@ -544,6 +546,7 @@ class PartitionReader(Generic[V]):
         # Half, because a response is copied while it is decoded, and these can be large.
         size_bytes = min(max(allowance_bytes // 2, self.options.max_bytes), MAX_MESSAGE_BYTES)
         request = self._fetch_request(size_bytes)
+        self._is_in_fetch = True
         response = None if self._followers is None else await self._followers.fetch(request)
         if response is None:
             request.skip_body_check = not self._damaged
@@ -552,6 +555,7 @@ class PartitionReader(Generic[V]):
                     address, _FETCH, request, pb.FetchResponse, self._silence_limit_s
                 )
             self._budget.note_node(address, has_allowance=response.has_allowance)
+        self._is_in_fetch = False
         is_accepted = self._accept(response)
         if self._searcher is not None:
             self._searcher.note_step(response.scan_end_offset, has_records=bool(self.pages))
