@@ -67,6 +67,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.partition.keyed_records import KeyedPartition
 from quorumlog.partition.values import At, GroupedOutcome, KeyedAck
 from quorumlog.partition.values import Fetch as Fetched
 from quorumlog.protocol._pb import quorumlog_pb2
@@ -118,6 +119,8 @@ _KeyedRequest = (
     quorumlog_pb2.AppendKeyedRequest
     | quorumlog_pb2.AppendKeyedGroupRequest
     | quorumlog_pb2.ReadKeyRequest
+    | quorumlog_pb2.ListKeysRequest
+    | quorumlog_pb2.TruncateKeyRequest
 )
 _Listed = TypeVar("_Listed", quorumlog_pb2.ListOffsetsResponse, quorumlog_pb2.Notes)
 
@@ -398,11 +401,9 @@ class LogService:
     async def AppendKeyed(
         self, request: quorumlog_pb2.AppendKeyedRequest, caller: Caller
     ) -> quorumlog_pb2.AppendKeyedResponse:
-        kind = quorumlog_pb2.AppendKeyedResponse
-        append = partial(self._append_alone, request)
-        response = await in_its_epoch(
-            self._broker, request.topic, request.partition, request, kind, append
-        )
+        keyed, kind = self._keyed(request), quorumlog_pb2.AppendKeyedResponse
+        append = partial(self._append_alone, keyed, request)
+        response = await in_its_epoch(self._broker, keyed.led, request, kind, append)
         response.has_stream = True  # tells the client that it can use AppendKeyedStream
         return response
 
@@ -413,11 +414,9 @@ class LogService:
             raise InvalidArgument(
                 f"a group may have {MAX_GROUPED_APPENDS} appends, not {len(request.appends)}"
             )
-        kind = quorumlog_pb2.AppendKeyedGroupResponse
-        append = partial(self._append_group, request)
-        response = await in_its_epoch(
-            self._broker, request.topic, request.partition, request, kind, append
-        )
+        keyed, kind = self._keyed(request), quorumlog_pb2.AppendKeyedGroupResponse
+        append = partial(self._append_group, keyed, request)
+        response = await in_its_epoch(self._broker, keyed.led, request, kind, append)
         response.has_stream = True
         return response
 
@@ -440,14 +439,17 @@ class LogService:
         return one_by_one(self.ReadKey, requests, caller, durations)
 
     async def _append_group(
-        self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
+        self,
+        keyed: KeyedPartition,
+        request: quorumlog_pb2.AppendKeyedGroupRequest,
+        admission: Admission | None,
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
         """The response leaves out each append that was refused with an error. The client learns
         that error when it sends the append alone."""
         response = quorumlog_pb2.AppendKeyedGroupResponse()
         responses, incarnation = response.responses, self._broker.incarnation
         failure = None
-        for number, outcome in enumerate(await self._outcomes(request, admission)):
+        for number, outcome in enumerate(await self._outcomes(keyed, request, admission)):
             if isinstance(outcome, KeyedAck):
                 set_ack(responses[number], outcome, incarnation)
             elif isinstance(outcome, ConditionFailed | MayBeForgotten):
@@ -463,26 +465,30 @@ class LogService:
         return response
 
     async def _outcomes(
-        self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
+        self,
+        keyed: KeyedPartition,
+        request: quorumlog_pb2.AppendKeyedGroupRequest,
+        admission: Admission | None,
     ) -> Sequence[GroupedOutcome]:
         """Append together if the form of the appends allows it, and otherwise one by one."""
         appends = joinable_appends(request, self._limits, self._broker.incarnation)
-        if appends is None or self._may_have_lost(request, request.appends[:]):
+        if appends is None or _may_have_lost(keyed, request.appends[:]):
             order = asyncio.Lock()
             return await gather(
-                *(self._append_keyed(request, each, admission, order) for each in request.appends),
+                *(self._append_keyed(keyed, each, admission, order) for each in request.appends),
                 return_exceptions=True,
             )
         token = request.appends[0].batch.fencing_token
-        return await self._broker.append_together(
-            request.topic, request.partition, appends, token, TopicId(request.topic_id), admission
-        )
+        return await keyed.append_together(appends, token, admission)
 
     async def _append_alone(
-        self, request: quorumlog_pb2.AppendKeyedRequest, admission: Admission | None
+        self,
+        keyed: KeyedPartition,
+        request: quorumlog_pb2.AppendKeyedRequest,
+        admission: Admission | None,
     ) -> quorumlog_pb2.AppendKeyedResponse:
         try:
-            ack = await self._append_keyed(request, request, admission)
+            ack = await self._append_keyed(keyed, request, admission)
         except (ConditionFailed, MayBeForgotten) as error:
             return failed_response(error)
         response = quorumlog_pb2.AppendKeyedResponse()
@@ -491,110 +497,56 @@ class LogService:
 
     async def _append_keyed(
         self,
-        target: quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.AppendKeyedGroupRequest,
+        keyed: KeyedPartition,
         request: quorumlog_pb2.AppendKeyedRequest,
         admission: Admission | None,
         order: asyncio.Lock | None = None,
     ) -> KeyedAck:
-        """Append to the partition that ``target`` names."""
         batch = request.batch
         if batch.producer_id:
             raise InvalidArgument("AppendKeyed takes ids of records, not of a producer")
-        self._check_not_lost(target, request.seen_offsets)
-        return await self._broker.append_keyed(
-            target.topic,
-            target.partition,
+        _check_not_lost(keyed, request.seen_offsets)
+        return await keyed.append(
             draft_of(batch, self._limits),
             conditions_of(request.conditions[:], self._broker.incarnation),
             request.expected_end if request.HasField("expected_end") else None,
             batch.fencing_token,
-            TopicId(target.topic_id),
             checkpoint_move_of(request),
             admission,
             order,
         )
 
-    def _check_not_lost(self, target: _KeyedRequest, seen_offsets: Sequence[int]) -> None:
-        if len(seen_offsets) > _MAX_SEEN_OFFSETS:
-            raise InvalidArgument(
-                f"a request may have {_MAX_SEEN_OFFSETS} seen_offsets, not {len(seen_offsets)}"
-            )
-        if seen_offsets:
-            led = self._broker.led(target.topic, target.partition, TopicId(target.topic_id))
-            led.check_not_lost(seen_offsets)
-
-    def _may_have_lost(
-        self,
-        target: _KeyedRequest,
-        requests: Sequence[quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.ReadKeyRequest],
-    ) -> bool:
-        """Whether :meth:`_check_not_lost` refuses one. The others may be of other event stores."""
-        try:
-            for seen_offsets in {tuple(each.seen_offsets[:]) for each in requests}:
-                self._check_not_lost(target, seen_offsets)
-        except (HistoryLost, InvalidArgument):
-            return True
-        return False
+    def _keyed(self, request: _KeyedRequest) -> KeyedPartition:
+        return self._broker.keyed.find(request.topic, request.partition, TopicId(request.topic_id))
 
     async def ReadKey(
         self, request: quorumlog_pb2.ReadKeyRequest, caller: Caller
-    ) -> quorumlog_pb2.ReadKeyResponse:
-        if request.more:
-            return await self._read_group(request)
-        self._check_not_lost(request, request.seen_offsets[:])
-        read = key_read_of(request)
-        page = await self._broker.read_key(
-            request.topic,
-            request.partition,
-            read.key,
-            read.version,
-            reverse=read.reverse,
-            max_records=read.max_records,
-            min_offset=read.min_offset,
-            topic_id=TopicId(request.topic_id),
-        )
-        return read_key_response(page)
-
-    async def _read_group(
-        self, request: quorumlog_pb2.ReadKeyRequest
     ) -> quorumlog_pb2.ReadKeyResponse:
         if len(request.more) >= MAX_GROUPED_READS:
             raise InvalidArgument(
                 f"a request may have {MAX_GROUPED_READS} reads, not {len(request.more) + 1}"
             )
+        keyed = self._keyed(request)
+        if not request.more:
+            _check_not_lost(keyed, request.seen_offsets)
+            return read_key_response(await keyed.read(key_read_of(request)))
         requests = [request, *request.more[:]]
-        if self._may_have_lost(request, requests):
+        if _may_have_lost(keyed, requests):
             return pages_response({})
-        reads = [key_read_of(each) for each in requests]
-        topic_id = TopicId(request.topic_id)
-        return pages_response(
-            await self._broker.read_together(request.topic, request.partition, reads, topic_id)
-        )
+        return pages_response(await keyed.read_together([key_read_of(each) for each in requests]))
 
     async def ListKeys(
         self, request: quorumlog_pb2.ListKeysRequest, caller: Caller
     ) -> quorumlog_pb2.ListKeysResponse:
-        page = await self._broker.list_keys(
-            request.topic,
-            request.partition,
-            request.prefix,
-            request.after if request.HasField("after") else None,
-            max_keys=request.max_keys,
-            topic_id=TopicId(request.topic_id),
-        )
+        after = request.after if request.HasField("after") else None
+        page = await self._keyed(request).keys(request.prefix, after, request.max_keys)
         return quorumlog_pb2.ListKeysResponse(keys=page.keys, next_after=page.next_after)
 
     async def TruncateKey(
         self, request: quorumlog_pb2.TruncateKeyRequest, caller: Caller
     ) -> quorumlog_pb2.TruncateKeyResponse:
-        await self._broker.truncate_key(
-            request.topic,
-            request.partition,
-            request.key,
-            request.before_version,
-            TopicId(request.topic_id),
-            request.fencing_token,
-        )
+        keyed = self._keyed(request)
+        await keyed.truncate(request.key, request.before_version, request.fencing_token)
         return quorumlog_pb2.TruncateKeyResponse()
 
     async def _end_of_stream(
@@ -699,3 +651,24 @@ async def _for_each_partition(
     for partition, other in more.items():
         response.more[partition].CopyFrom(other)
     return response
+
+
+def _check_not_lost(keyed: KeyedPartition, seen_offsets: Sequence[int]) -> None:
+    if len(seen_offsets) > _MAX_SEEN_OFFSETS:
+        raise InvalidArgument(
+            f"a request may have {_MAX_SEEN_OFFSETS} seen_offsets, not {len(seen_offsets)}"
+        )
+    keyed.led.check_not_lost(seen_offsets)
+
+
+def _may_have_lost(
+    keyed: KeyedPartition,
+    requests: Sequence[quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.ReadKeyRequest],
+) -> bool:
+    """Whether :func:`_check_not_lost` refuses one. The others may be of other event stores."""
+    try:
+        for each in requests:
+            _check_not_lost(keyed, each.seen_offsets)
+    except (HistoryLost, InvalidArgument):
+        return True
+    return False

@@ -286,8 +286,10 @@ class TableService:
                 outcomes = await keys.write(commands, admission)
             return pb.WriteResponse(results=map(self._result, outcomes))
 
-        topic = topic_of_table(request.table)
-        return await in_its_epoch(self._broker, topic, 0, request, pb.WriteResponse, write)
+        if not request.HasField("attempt"):
+            return await write(None)
+        led = self._broker.led(topic_of_table(request.table), 0, TopicId(request.topic_id))
+        return await in_its_epoch(self._broker, led, request, pb.WriteResponse, write)
 
     def _result(self, outcome: "Outcome") -> pb.Result:
         if not isinstance(outcome, QuorumlogError):

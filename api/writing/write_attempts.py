@@ -12,23 +12,22 @@ from typing import Any, TypeVar
 
 from quorumlog.broker.broker import Broker
 from quorumlog.errors import NotLeader
+from quorumlog.partition.leader import LedPartition
 from quorumlog.protocol.leader_epochs import RELEASE, Admission
-from quorumlog.protocol.topic_id import TopicId
 
 R = TypeVar("R")
 
 
 async def in_its_epoch(
     broker: Broker,
-    topic: str,
-    partition: int,
+    led: LedPartition,
     request: Any,
     response_type: Callable[[], R],
     write: Callable[[Admission | None], Awaitable[R]],
 ) -> R:
     """Return the response of ``write``, or an empty one if the epoch of ``request`` is stale.
 
-    The request has the fields ``topic_id`` and ``attempt``, and the response has ``epoch``. Each
+    The request has the field ``attempt``, and the response has ``epoch``. Each
     client has epochs of its own, and ``attempt.caller`` is the random number that identifies it.
     A stale attempt has no effect: the client learns the present epoch from the response, and sends
     the write again.
@@ -39,7 +38,7 @@ async def in_its_epoch(
     if not request.HasField("attempt"):
         return await write(None)  # the caller does not use epochs
     attempt = request.attempt
-    epochs, term, end = broker.leader_epochs(topic, partition, TopicId(request.topic_id))
+    epochs, term, end = led.machine.epochs, led.replica.core.term, led.replica.high_watermark.value
     number = epochs.current(term, attempt.caller)
     is_stale = attempt.epoch != number
     if attempt.ends_epoch and not is_stale:

@@ -24,7 +24,6 @@ from quorumlog.log.key_index.store import (
 )
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.segments.disk_errors import IgnoredOSErrors
-from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, Offset
 
@@ -77,7 +76,7 @@ class ConvertingIndex(KeyIndex):
     def has_work(self, now_s: float) -> bool:
         if self.successor is None:
             return super().has_work(now_s)
-        return not self._is_stopped
+        return not (self._is_stopped or self.is_damaged)
 
     def _maintain(self, now_s: float) -> None:
         successor, through_index = self.successor, self.covered_index
@@ -109,8 +108,8 @@ class ConvertingIndex(KeyIndex):
             conversion.new.clear()  # what has spoiled the old store may concern it too
         elif covered.last_index > self.covered_index:
             self._covered = covered  # an object or a gap ends later
-            self.deletions += 1
-        self._store, self.successor = conversion.new, None
+            self._deletions += 1
+        self._store, self.successor, self._forgotten_to = conversion.new, None, Offset(0)
         conversion.old.close()
         with IgnoredOSErrors():  # then the next opening converts it again
             conversion.finish()
@@ -127,13 +126,6 @@ class ConvertingIndex(KeyIndex):
             super().entries, key, version, limit, reverse=reverse, min_offset=min_offset
         )
         return self._ask(query)
-
-    def peek(
-        self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
-    ) -> Sequence[Entry]:
-        if self.successor is not None:
-            raise WouldBlock  # SQLite takes locks
-        return super().entries(key, version, limit, reverse=reverse, min_offset=min_offset)
 
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> Sequence[bytes]:
         return self._ask(partial(super().keys, prefix, after, limit))

@@ -9,6 +9,9 @@ batches are committed. That reads them from the log, and writes their entries to
 index of the last batch. So after a crash the index continues from where its store ends, and a
 damaged store is simply built again.
 
+Every query goes through :meth:`KeyIndex.ask`, which decides whether its result counts. If not, it
+raises IndexBehind, whatever the cause. So all that an owner does is to advance and ask again.
+
 Entries go away in four ways: a *tombstone* (a record without a value) deletes the earlier records
 of its key, a *truncation* command deletes the older ones, compaction removes records, and retention
 moves the start of the log.
@@ -22,13 +25,14 @@ The word "index" also means the number of a batch in the log, as in ``covered_in
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from contextlib import suppress
+from functools import partial
 from itertools import chain, zip_longest
+from math import inf
 from struct import Struct
 from threading import Lock
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
-from quorumlog.errors import DiskFull, IndexOutOfRange, QuorumlogError, StorageError
+from quorumlog.errors import IndexOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
@@ -45,14 +49,18 @@ from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, label_of, versions_of
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.runtime.logger import get_logger
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import MAX_VERSION, Index, Offset
+
+T = TypeVar("T")
 
 _log = get_logger(__name__)
 
 _ATTEMPTS: Final = 3
 
 _MANY_RECORDS: Final = 100_000
-"""The entries of fewer deleted records are not worth a pass through the whole store."""
+_FORGET_S: Final = 60.0
+"""The entries of fewer expired records wait this long, because some stores need a whole pass."""
 
 _REPORTED_RECORDS: Final = 100_000
 """A build logs its progress after each tenth, but only after this many records."""
@@ -68,6 +76,11 @@ _IDENTITY: Final = Struct("<QQQ")
 
 Parse = Callable[[Batch], tuple[Sequence[KeyedRecord], Sequence[int]]]
 """Returns the records with keys in a batch, and their versions if the batch has any."""
+
+
+class IndexBehind(Exception):
+    """A signal that the index cannot answer yet: it lacks batches, or has to be built again. Call
+    :meth:`KeyIndex.advance`, and then repeat the call."""
 
 
 class OlderRecords(Protocol):
@@ -99,11 +112,7 @@ class KeyIndex:
     Records before the start of the log are not found, although the store may still have them.
 
     Attributes:
-        deletions: increases after each change that may have removed entries, and before
-            ``covered_index`` includes that change. A caller that caches entries empties its cache
-            when this number changes. It also increases before a tombstone or truncation is written.
-        discards: increases before the store is cleared. A query during which this number changes
-            may have missed entries.
+        discards: increases before the store is cleared.
         missed_through: the store was closed while the log got the batches through this index. They
             have to pass :func:`check_not_compacted` before they are used together with it.
         successor: the index that will replace this one (``conversion.py``), or None. The owner
@@ -117,7 +126,12 @@ class KeyIndex:
         self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
     ) -> None:
         """The owner passes the batches of ``older`` to :meth:`add_older`."""
-        self.deletions = self.discards = 0
+        self.discards = 0
+        self._deletions = 0
+        """Increases before and after a deletion is written, and after a compaction."""
+        self._is_deleting = False
+        self._damage: DamagedIndex | None = None
+        """The next :meth:`advance` clears the store, and no query is answered until then."""
         self.missed_through = Index(0)
         self._log = log
         self._older = older
@@ -130,6 +144,7 @@ class KeyIndex:
         self._is_stopped = False
         self._forgotten_to = Offset(0)
         """The entries before this offset were removed from the store."""
+        self._forget_at_s = -inf
         self._reported_offset = 0
         self._paused_until_s = 0.0
 
@@ -140,20 +155,23 @@ class KeyIndex:
             covered = self._store.covered()
             is_ours = covered == NOTHING_COVERED or self._has(covered)
         except DamagedIndex as error:
-            self._discard(str(error))
+            self._discard(error)
             return
         if is_ours:
-            self._covered = covered
+            self._covered, self._forgotten_to = covered, Offset(self._store.start_offset())
             if covered != NOTHING_COVERED:
                 self.missed_through = self._log.last_index
         else:
-            self._discard(f"the log has no such batch {covered.last_index}")
+            self._discard(DamagedIndex(f"the log has no such batch {covered.last_index}"))
 
     def _has(self, covered: Covered) -> bool:
         """Whether the last batch in the store is a batch of this log, as far as that can be
         told."""
         log = self._log
         if covered.last_index > log.last_index:
+            return False
+        # A replica's start moves by a batch. That of an embedded log can go back with a restore.
+        if self._older is None and self._store.start_offset() > log.start_offset:
             return False
         if covered.last_index < log.start_index:
             # It has left the log since, and so must all records that are in the store.
@@ -162,19 +180,36 @@ class KeyIndex:
         # A gap that has replaced the batch may not tell, and the index is then built again.
         return _identity(batch) == covered.identity
 
-    def _discard(self, cause: str) -> None:
-        """Empty the store, so that ``advance`` builds it again. ``cause`` is logged."""
-        _log.warning("key_index_discarded", error=cause)
+    def note_damage(self, error: DamagedIndex, discards: int) -> None:
+        """Let the index be built again, unless it was since ``discards`` had this value."""
+        if discards == self.discards:
+            self._damage = error
+
+    @property
+    def is_damaged(self) -> bool:
+        return self._damage is not None
+
+    def discard_if_damaged(self) -> None:
+        """The first step of :meth:`advance`. Blocks. Raises StorageError."""
+        if self._damage is not None:
+            with self._advancing:
+                if self._damage is not None:  # or another thread was faster
+                    self._discard(self._damage)
+
+    def _discard(self, cause: DamagedIndex) -> None:
+        """Empty the store, so that ``advance`` builds it again."""
+        _log.warning("key_index_discarded", error=str(cause))
+        self._damage = cause
         self._covered = NOTHING_COVERED
         self.missed_through = Index(0)
-        self._reported_offset = 0
+        self._forgotten_to, self._reported_offset = Offset(0), 0
         self.discards += 1
         try:
             self._clear_store()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
         finally:
-            self.deletions += 1
+            self._damage = None
 
     def _clear_store(self) -> None:
         self._store.clear()
@@ -203,8 +238,10 @@ class KeyIndex:
 
     @property
     def removal_stamp(self) -> Hashable:
-        """A value that changes whenever entries may have gone, for whatever reason."""
-        return self.discards, self.deletions, self._start.start_offset
+        """If this is equal at two times, no entry has gone in between, for whatever reason. Every
+        deletion that the store had at the first time is then covered."""
+        stamp = self.discards, self._deletions, self._start.start_offset
+        return object() if self._is_deleting else stamp
 
     def first_needed(self, index: int) -> Index | None:
         """The first batch from ``index`` on that is not deleted.
@@ -227,10 +264,10 @@ class KeyIndex:
         :meth:`advance`."""
         with self._advancing:
             try:
-                if not self._is_stopped:
+                if not self._is_stopped and self._damage is None:
                     self._write(list(batches), versions_of, [])
             except DamagedIndex as error:
-                self._discard(str(error))
+                self._discard(error)
 
     def advance(
         self, through_index: int, parse: Parse = versions_of, is_step: bool = False
@@ -243,6 +280,7 @@ class KeyIndex:
         Raises:
             Corrupt, StorageError, LogFenced, Closed
         """
+        self.discard_if_damaged()
         if self._covered.last_index >= through_index:
             return
         with self._advancing:
@@ -251,7 +289,7 @@ class KeyIndex:
                     self._advance(through_index, parse, is_step)
                     return
                 except DamagedIndex as error:
-                    self._discard(str(error))
+                    self._discard(error)
                 except IndexOutOfRange:
                     # The next batches were deleted in the meantime.
                     continue
@@ -260,6 +298,8 @@ class KeyIndex:
     def _advance(self, through_index: int, parse: Parse, is_step: bool) -> None:
         if self._is_writing:
             self._covered, self._is_writing = self._store.covered(), False
+            self._deletions += 1
+            self._is_deleting = False
         first = self.first_needed(self._covered.last_index + 1)
         if first is None or first > through_index:
             return
@@ -268,11 +308,8 @@ class KeyIndex:
             if self._is_stopped or not due:
                 return
             self._write(due, parse, _holes_in(due))
-            if self._covered.last_index >= through_index:
-                break
-            if is_step:
+            if is_step or self._covered.last_index >= through_index:
                 return
-        self._forget_deleted()
 
     def _write(self, batches: Sequence[Batch], parse: Parse, holes: list[range]) -> None:
         """Write the entries of ``batches`` to the store in one atomic step."""
@@ -283,16 +320,17 @@ class KeyIndex:
             self._add(batch, parse, changes, newest_versions)
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
-            deletes = changes.first_versions or any(
-                each.is_tombstone for _, each in changes.entries
-            )
-            if deletes:
-                self.deletions += 1
             self._is_writing = True
-            self._store.write(changes, covered)
-            if deletes:
-                self.deletions += 1
-            self._covered, self._is_writing = covered, False
+            if changes.first_versions or any(each.is_tombstone for _, each in changes.entries):
+                self._is_deleting = True
+                self._deletions += 1
+            try:
+                self._store.write(changes, covered)
+            except StorageError:
+                self._is_deleting = False  # it has changed nothing, and may fail for a long time
+                raise
+            self._deletions += self._is_deleting
+            self._covered, self._is_writing, self._is_deleting = covered, False, False
             if batches[-1].header.next_offset - self._reported_offset >= _REPORTED_RECORDS:
                 self._report_progress()
 
@@ -309,17 +347,6 @@ class KeyIndex:
                 records=max(offset - start, 0),
                 of=end - start,
             )
-
-    def _forget_deleted(self) -> None:
-        """Free the space of the records before the start of the log, when there are many. This
-        reads the whole store."""
-        start_offset, end_offset = self.start_offset, self._log.end_offset
-        deleted = start_offset - self._forgotten_to
-        if deleted > max(_MANY_RECORDS, (end_offset - start_offset) // 4):
-            # Reads do not depend on it, and the next batch tries again.
-            with suppress(DiskFull):
-                self._store.forget_before(start_offset)
-                self._forgotten_to = start_offset
 
     def _add(self, batch: Batch, parse: Parse, changes: Changes, newest: dict[bytes, int]) -> None:
         """Add the records of ``batch`` to ``changes``. ``newest`` has the versions in them."""
@@ -400,7 +427,7 @@ class KeyIndex:
                     f"the key index has yet to see a tombstone in batch {last_tombstone_index}"
                 )
             self._store.forget_compacted(removals)
-            self.deletions += 1
+            self._deletions += 1
 
     def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
         """Forget the id of a record that was erased from ``older``. Blocks. Raises as
@@ -434,20 +461,39 @@ class KeyIndex:
 
     def has_work(self, now_s: float) -> bool:
         """As :meth:`needs_maintenance`, but also during the pause after a failure."""
-        return self._store.needs_maintenance(now_s) and not self._is_stopped
+        if self._is_stopped or self._damage is not None:
+            return False
+        return self.has_expired_entries(now_s) or self._store.needs_maintenance(now_s)
+
+    def has_expired_entries(self, now_s: float) -> bool:
+        """Whether it is time to tell the store where the log begins. Keys can be personal data, so
+        even a few must not stay."""
+        start_offset = self.start_offset
+        count = start_offset - self._forgotten_to
+        are_many = count > max(_MANY_RECORDS, (self._log.end_offset - start_offset) // 4)
+        return are_many or (count > 0 and now_s >= self._forget_at_s)
 
     def maintain(self, now_s: float) -> QuorumlogError | None:
-        """Do a short step of the work that nothing waits for. Blocks. Raises DamagedIndex, and
-        returns any other error, after which the work pauses."""
+        """Do a short step of the work that nothing waits for. Blocks. Returns an error, after which
+        the work pauses."""
+        discards = self.discards
         try:
             self._maintain(now_s)
+        except DamagedIndex as error:
+            self.note_damage(error, discards)
         except QuorumlogError as error:
             self.pause_maintenance(now_s, error)
             return error
         return None
 
     def _maintain(self, now_s: float) -> None:
-        self._store.maintain(now_s)
+        if not self.has_expired_entries(now_s):
+            self._store.maintain(now_s)
+            return
+        with self._advancing:
+            start_offset = self.start_offset
+            self._store.forget_before(start_offset)
+            self._forgotten_to, self._forget_at_s = start_offset, now_s + _FORGET_S
 
     def pause_maintenance(self, now_s: float, error: QuorumlogError) -> None:
         self._paused_until_s = now_s + _RETRY_S
@@ -458,14 +504,45 @@ class KeyIndex:
 
     # -- queries -------------------------------------------------------------------------------
 
+    def ask(self, query: Callable[[], T], through_index: int = 0) -> T:
+        """The result of ``query``, which uses this index. It may raise DamagedIndex.
+
+        Raises:
+            IndexBehind: the index lacks a batch through ``through_index``, or is damaged. Or
+                another thread has discarded it meanwhile, so neither a result nor an error counts.
+        """
+        discards = self.discards
+        if self._damage is not None or self._covered.last_index < through_index:
+            raise IndexBehind
+        try:
+            result = query()
+        except DamagedIndex as error:
+            self.note_damage(error, discards)
+            raise IndexBehind from error
+        except Exception as error:
+            if discards == self.discards:
+                raise
+            reraise_interruption(error)
+            raise IndexBehind from error
+        if discards != self.discards:
+            raise IndexBehind
+        return result
+
+    def may_lack_record(self, offset: int, stamp: Hashable) -> bool:
+        """Whether there is a reason why the record at ``offset`` is missing, although the index had
+        its entry at the ``removal_stamp`` ``stamp``. If not, the index is noted as damaged.
+
+        Compaction tells the index before it removes a record. An erasure in ``older`` does not.
+        """
+        discards = self.discards
+        if stamp != self.removal_stamp or offset < self._log.start_offset:
+            return True
+        self.note_damage(DamagedIndex(f"the log has no record at offset {offset}"), discards)
+        return False
+
     def newest(self, key: bytes) -> Entry | None:
         """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
         return self._store.newest(key, self._start.start_offset)
-
-    def is_present(self, key: bytes) -> bool:
-        """Whether the newest record of ``key`` has a value."""
-        newest = self.newest(key)
-        return newest is not None and not newest.is_tombstone
 
     def entries(
         self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
@@ -475,12 +552,6 @@ class KeyIndex:
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self.start_offset)
         return self._store.entries(key, start_offset, version, limit, reverse=reverse)
-
-    def peek(
-        self, key: bytes, version: int, limit: int, *, reverse: bool = False, min_offset: int = 0
-    ) -> Sequence[Entry]:
-        """As :meth:`entries`, but it raises WouldBlock instead of taking a lock."""
-        return self.entries(key, version, limit, reverse=reverse, min_offset=min_offset)
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """The command that deletes the records of ``key`` before ``before_version``, except its
@@ -516,8 +587,15 @@ class KeyIndex:
         self, selectors: Sequence[Selector], offsets: range, limit: int, *, reverse: bool = False
     ) -> Found:
         """Search ``offsets``, which is not empty, for up to ``limit`` records with keys that any of
-        ``selectors`` selects. The part that the index lacks so far is to be scanned."""
-        discards = self.discards
+        ``selectors`` selects. What the index lacks so far is to be scanned. Raises StorageError."""
+        try:
+            return self.ask(partial(self._find_any, selectors, offsets, limit, reverse))
+        except IndexBehind:
+            return Found(offsets, None)
+
+    def _find_any(
+        self, selectors: Sequence[Selector], offsets: range, limit: int, reverse: bool
+    ) -> Found:
         end = max(offsets.start, min(offsets.stop, self._covered_offset))
         searched, rest = range(offsets.start, end), range(end, offsets.stop)
         if not searched or (reverse and rest):
@@ -525,7 +603,7 @@ class KeyIndex:
         union: set[int] = set()
         for selector in selectors:
             searched, found = self._find(selector, searched, limit, reverse)
-            if found is None or discards != self.discards:
+            if found is None:
                 return Found(searched, None)
             union.update(found)
         return Found.among(sorted(union), searched, limit, reverse=reverse)
@@ -538,13 +616,6 @@ class KeyIndex:
         if label is None:
             return Found(offsets, None)
         return self._store.with_label(label, offsets, limit, reverse=reverse)
-
-    def discard(self, error: DamagedIndex) -> None:
-        """Clear the store after a query has raised ``error``. Then call :meth:`advance`."""
-        discards = self.discards
-        with self._advancing:
-            if discards == self.discards:  # or another thread has found the same damage
-                self._discard(str(error))
 
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.key_index.appends import PreparedBatch
+from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.types import Expectation, ExpectedVersions
 
 MAX_JOINED_BYTES: Final = 256 * 1024

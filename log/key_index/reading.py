@@ -14,8 +14,7 @@ Both leave each record as bytes until it is needed, because parsing is the expen
 compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
 it still has.
 
-An *entry* of the key index leads from one version of a key to the offset of its record. A *draft*
-is the batch of an append before the log has *stamped* it with its index, offset and time.
+An *entry* of the key index leads from one version of a key to the offset of its record.
 """
 
 from bisect import bisect_left
@@ -26,17 +25,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Draft
+from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
-from quorumlog.log.format.records import decode_records, parse_body_as, parse_record
+from quorumlog.log.format.records import parse_body_as, parse_record
 from quorumlog.types import (
     NO_HEADERS,
     PAGE_BYTES,
-    TRACE_HEADERS,
     Buffer,
-    Offset,
-    Record,
-    RecordData,
     VersionedRecord,
     with_event_time,
 )
@@ -53,6 +48,9 @@ EncodedRecord = tuple[bytes, int, int, int]
 Stored = Mapping[int, EncodedRecord | Batch]
 """By offset, the record or its whole batch."""
 
+Find = Callable[[Sequence[int]], Stored]
+"""As ``LogView.records_at``."""
+
 _Place = tuple[int | None, int, int, int]
 """As :data:`EncodedRecord`, with a number in place of the message. None: compaction removed it."""
 
@@ -64,7 +62,7 @@ _STEP_BATCHES: Final = 64
 _STEP_BYTES: Final = 256 * 1024
 """One step of a :class:`PageReader` ends at either limit."""
 
-_NO_VERSION: Final = -1
+NO_VERSION: Final = -1
 
 
 class _Part(NamedTuple):
@@ -218,11 +216,11 @@ def versions_by_record(
     if len(stored) == len(records):
         return stored, True
     if not stored:
-        return [_NO_VERSION] * len(records), True
+        return [NO_VERSION] * len(records), True
     # Some records have no key. Only parsing shows to which ones the versions belong.
     has_keys = [parse_record(record).HasField("key") for record in records]
     rest = iter(stored)
-    versions = [next(rest, _NO_VERSION) if has_key else _NO_VERSION for has_key in has_keys]
+    versions = [next(rest, NO_VERSION) if has_key else NO_VERSION for has_key in has_keys]
     return versions, sum(has_keys) == len(stored)
 
 
@@ -256,37 +254,6 @@ def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> Ver
     return result
 
 
-def earlier_versions(batch: Batch, offset: Offset, draft: Draft) -> tuple[int, ...] | None:
-    """If ``batch`` has the records of ``draft`` from ``offset`` on, return their versions,
-    otherwise None. Records that compaction has removed have the version -1.
-
-    The writer calls this when a record id of ``draft`` is already in the log, to tell a repeated
-    append from one that reuses the id for other records. It acknowledges the first with these
-    versions, one for each record that has a key. After None, it raises RecordIdReused.
-    """
-    if offset + draft.record_count > batch.header.next_offset:
-        return None
-    by_offset = {
-        record.offset: record for record in decode_versioned(batch.header, batch.body, offset)
-    }
-    versions = []
-    # The stamp only gives the records their offsets. Its index, term and time do not matter.
-    for wanted in decode_records(draft.stamp(1, 1, offset, 0).header, draft.body):
-        stored = by_offset.get(wanted.offset)
-        if stored is not None and _content(stored) != _content(wanted):
-            return None
-        if wanted.key is not None:
-            versions.append(_NO_VERSION if stored is None else stored.version)
-    return tuple(versions)
-
-
-def _content(record: Record | VersionedRecord) -> RecordData:
-    """What the program appended. A repeated append belongs to another span of a trace, and may
-    have a later event time."""
-    headers = {name: value for name, value in record.headers.items() if name not in TRACE_HEADERS}
-    return RecordData(record.value, record.key, headers)
-
-
 class _Log(Protocol):
     """What a read by key needs of ``LogView``, which uses this module."""
 
@@ -315,6 +282,7 @@ class PageReader:
         records: those of the first ``count`` entries.
         count: includes the entries whose records compaction has removed. So a page can be empty,
             and the caller continues after that number of entries.
+        size_bytes: of ``records``.
     """
 
     def __init__(self, entries: Sequence["Entry"]) -> None:
@@ -323,12 +291,28 @@ class PageReader:
         self._entries = entries
         self._found: Stored = {}
         self._offsets = [entry.offset for entry in entries]
-        self._size_bytes = self._parsed_bytes = 0
+        self.size_bytes = self._parsed_bytes = 0
 
-    def read_some(self, find: Callable[[Sequence[int]], Stored]) -> bool:
-        """Add some records, with at most one call of ``find``, which is like
-        ``LogView.records_at``. Returns whether the page is complete. If ``find`` raises, nothing
-        has changed."""
+    @property
+    def is_complete(self) -> bool:
+        return (
+            self.count == len(self._entries)
+            or self.size_bytes >= PAGE_BYTES
+            or self._parsed_bytes >= _MAX_PARSED_BYTES
+        )
+
+    @property
+    def unread_offsets(self) -> Sequence[int]:
+        return self._offsets[self.count :]
+
+    def read_all(self, find: Find) -> None:
+        """Call :meth:`read_some` until the page is complete."""
+        while not self.read_some(find):
+            pass
+
+    def read_some(self, find: Find) -> bool:
+        """Add some records, with at most one call of ``find``. Returns whether the page is
+        complete. If ``find`` raises, nothing has changed."""
         if self.count == len(self._entries):
             return True
         offset = self._offsets[self.count]
@@ -338,23 +322,19 @@ class PageReader:
             self._add_from_batches()
         else:
             self._add_records()
-        return (
-            self.count == len(self._entries)
-            or self._size_bytes >= PAGE_BYTES
-            or self._parsed_bytes >= _MAX_PARSED_BYTES
-        )
+        return self.is_complete
 
     def _add_records(self) -> None:
         found = self._found
         for version, offset, _ in self._entries[self.count : self.count + len(found)]:
             record = found.get(offset)
-            if not isinstance(record, tuple) or self._size_bytes >= PAGE_BYTES:
+            if not isinstance(record, tuple) or self.size_bytes >= PAGE_BYTES:
                 return
             encoded, _, timestamp_ms, stored_version = record
-            if version != stored_version and version != _NO_VERSION:
+            if version != stored_version and version != NO_VERSION:
                 record = encoded, offset, timestamp_ms, version  # older than the key index
             self.records.append(record)
-            self._size_bytes += len(encoded)
+            self.size_bytes += len(encoded)
             self.count += 1
 
     def _add_from_batches(self) -> None:
@@ -364,14 +344,14 @@ class PageReader:
             if number is not None:
                 record = stored[number]
                 self.records.append((record, offset, timestamp_ms, version))
-                self._size_bytes += len(record)
-                if self._size_bytes >= PAGE_BYTES:
+                self.size_bytes += len(record)
+                if self.size_bytes >= PAGE_BYTES:
                     return
 
     def take(self) -> list[EncodedRecord]:
         """Return ``records``, and begin a new page at the next entry."""
         records, self.records = self.records, []
-        self._size_bytes = self._parsed_bytes = 0
+        self.size_bytes = self._parsed_bytes = 0
         return records
 
     def _split_batches(self, batches: Stored) -> tuple[Sequence[bytes], list[_Place]]:
@@ -401,7 +381,7 @@ class PageReader:
                 size_bytes += len(body)
             delta = offset - begin
             number = first + delta if deltas is None else _number_among(deltas, delta, first)
-            if version == _NO_VERSION and number is not None:
+            if version == NO_VERSION and number is not None:
                 versions = versions or _stored_versions(bodies[-1], total - first)
                 places.append((number, offset, timestamp_ms, versions[number - first]))
             else:

@@ -243,6 +243,9 @@ class SqliteKeyStore:
         last_index, identity = rows[0]
         return Covered(Index(last_index), identity)
 
+    def start_offset(self) -> int:
+        return 0
+
     def end_offset(self) -> int:
         return 0  # only a pass through the whole file could tell
 

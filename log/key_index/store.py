@@ -133,6 +133,10 @@ class KeyStore(Protocol):
         """The last batch whose changes were written, or ``NOTHING_COVERED``."""
         ...
 
+    def start_offset(self) -> int:
+        """The highest argument of :meth:`forget_before`. 0: there is none, or it is not known."""
+        ...
+
     def end_offset(self) -> int:
         """The offset after the last record with a key. 0: there is none, or it is not known."""
         ...
@@ -296,6 +300,9 @@ class MemoryKeyStore:
 
     def covered(self) -> Covered:
         return self._covered
+
+    def start_offset(self) -> int:
+        return 0
 
     def end_offset(self) -> int:
         return max(self._keys_at, default=-1) + 1

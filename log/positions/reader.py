@@ -6,7 +6,6 @@ reads the whole batch, whose own checksum decides.
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from contextlib import suppress
 from operator import attrgetter
 from typing import Final
 
@@ -82,36 +81,25 @@ class Positions:
         """The batches through this one are in their segments, and are never truncated."""
         return min(self.state.commit_floor, self.state.layout.written_index)
 
-    def records_at(self, offsets: Sequence[int]) -> Found:
+    def records_at(self, offsets: Sequence[int], may_lock: bool = True) -> Found:
         """As ``LogView.records_at``, up to the first offset without a usable row."""
         found: Found = {}
         room_bytes = _MAX_FOUND_BYTES
         count = -1
+        read = self._read_segment if may_lock else self._read_open_segment
         try:
             self.state.check_usable()
             while count < len(found) < len(offsets) and room_bytes > 0:
                 count = len(found)
-                room_bytes = self._read_segment(offsets, found, room_bytes)
+                room_bytes = read(offsets, found, room_bytes)
         except _BadRow:
             if len(self.suspects) < _MAX_SUSPECTS:
                 self.suspects.add(offsets[len(found)])
         except WouldBlock:
-            if not found:
+            if may_lock and not found:
                 raise
         except QuorumlogError:
             pass  # the read of the batch raises it again, after the records before it
-        return found
-
-    def peek(self, offsets: Sequence[int]) -> Found:
-        """As :meth:`records_at` within one segment, if its files are open. It takes no lock."""
-        found: Found = {}
-        segment = self._likely_segment(offsets[0])
-        located, opened = segment.located, self.files.peek(segment)
-        # To open a cipher may take the lock of the key ring.
-        if located and opened and opened.positions and opened.header.key is None:
-            with suppress(_BadRow, WouldBlock):
-                readable = located.offsets
-                _read(opened.positions, opened, located, readable, offsets, found, _MAX_FOUND_BYTES)
         return found
 
     def _likely_segment(self, offset: int) -> Segment:
@@ -149,6 +137,15 @@ class Positions:
                 if is_interruption(error):
                     raise
                 raise _BadRow from error
+
+    def _read_open_segment(self, offsets: Sequence[int], found: Found, room_bytes: int) -> int:
+        """As :meth:`_read_segment`, if that has opened the files before."""
+        segment = self._likely_segment(offsets[len(found)])
+        located, opened = segment.located, self.files.if_open(segment)
+        # To open a cipher may take the lock of the key ring.
+        if not (located and opened and opened.positions) or opened.header.key is not None:
+            return room_bytes
+        return _read(opened.positions, opened, located, located.offsets, offsets, found, room_bytes)
 
     def _load(self, segment: Segment, opened: OpenSegment) -> Located:
         """Find out what the file has, before the writer has come to this segment."""

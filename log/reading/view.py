@@ -347,21 +347,25 @@ class LogView:
             found = self._layout.tail.batches_at(offsets)
         return found or self._lookup.batches_at(offsets)
 
-    def records_at(self, offsets: Sequence[int]) -> "Mapping[int, EncodedRecord | Batch]":
+    def records_at(
+        self, offsets: Sequence[int], *, may_lock: bool = True
+    ) -> "Mapping[int, EncodedRecord | Batch]":
         """As ``batches_at`` for distinct, committed offsets, but with only the record wherever a
-        position file leads to it."""
-        found = self.positions.records_at(offsets) if self.needs_positions else None
-        return found or self.batches_at(offsets)
+        position file leads to it.
 
-    def peek_records_at(self, offsets: Sequence[int]) -> "Mapping[int, EncodedRecord | Batch]":
-        """As ``records_at``, from memory and open files, and without a lock. Raises WouldBlock if
-        the first one is not there. The caller checks the start of the log."""
-        positions = self._positions
-        located = None if positions is None else positions.peek(offsets)
-        found = located or self._layout.tail.batches_at(offsets)
-        if not found:
+        Without ``may_lock``, it uses only memory and open files, or raises WouldBlock. The caller
+        then checks the start of the log.
+        """
+        positions = self.positions if may_lock and self.needs_positions else self._positions
+        found = None if positions is None else positions.records_at(offsets, may_lock)
+        if found:
+            return found
+        if may_lock:
+            return self.batches_at(offsets)
+        in_memory = self._layout.tail.batches_at(offsets)
+        if not in_memory:
             raise WouldBlock
-        return found
+        return in_memory
 
     def headers(self, first_index: int) -> Iterator[BatchHeader]:
         """The headers from ``first_index`` to the present last batch, read on demand.

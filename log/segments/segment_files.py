@@ -206,7 +206,7 @@ class SegmentFiles:
                 raise
         return opened
 
-    def peek(self, segment: Segment) -> OpenSegment | None:
+    def if_open(self, segment: Segment) -> OpenSegment | None:
         """The file of the segment if it is open, without a lock. It may be closed at any time."""
         opened = self._opened.get(segment.path)
         return opened if opened is not None and _is_of(segment, opened.header) else None

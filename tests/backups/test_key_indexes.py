@@ -14,7 +14,7 @@ from quorumlog.client.routing import leader_calls
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import DiskFull
 from quorumlog.eventstore import NewEvent
-from quorumlog.log.key_index import appends
+from quorumlog.log.key_index import recent
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.segments.key_ring import write_new_key
@@ -168,7 +168,7 @@ def test_a_call_names_the_build_that_it_waits_for(data, mode, monkeypatch):
     monkeypatch.setattr(KeyIndex, "advance", held)
     monkeypatch.setattr(partition_index, "_BUILD_RECORDS", EVENTS - 1)
     monkeypatch.setattr(partition_index, "_BUILD_WAIT_S", 0)
-    monkeypatch.setattr(appends.KeyedAppends, "_add_records", lambda *call: parsed.append(call))
+    monkeypatch.setattr(recent.RecentKeys, "_add_records", lambda *call: parsed.append(call))
     # This error ends the call, so that the test waits for no timeout. A slow start causes others.
     monkeypatch.setattr(
         leader_calls,

@@ -9,6 +9,7 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.segments.paths import positions_path_of
 from quorumlog.partition.values import Since
 from quorumlog.types import RecordData
@@ -50,7 +51,7 @@ class Damaged(Tiered):
         return lambda: content(path)[at] == data[at]
 
     async def offsets_of(self, key):
-        page = await self.broker.read_key("t", 0, key, 0)
+        page = await self.broker.keyed.find("t", 0).read(KeyRead(key, 0))
         return [offset for _, offset, _, _ in page.records]
 
 

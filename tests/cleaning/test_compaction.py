@@ -452,9 +452,9 @@ async def test_a_read_finds_a_key_that_begins_again_while_its_tombstone_is_being
 
     def forget_without_counting(index: KeyIndex, changed: Any) -> None:
         """The thread of compaction has changed the store, and has not got further yet."""
-        deletions = index.deletions
+        deletions = index._deletions
         forget_compacted(index, changed)
-        index.deletions = deletions
+        index._deletions = deletions
 
     await topic.configure(key_index=True)
     await topic.client.append_keyed(TOPIC, [(b"a", b"a1"), (b"a", None), (b"b", b"b1")])

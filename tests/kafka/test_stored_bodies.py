@@ -38,6 +38,7 @@ from quorumlog.log.format.compression import compress, method_of, readable_metho
 from quorumlog.log.format.kafka import compression as kafka_compression
 from quorumlog.log.format.libraries import GZIP, LZ4, NAMES, ZSTD
 from quorumlog.log.format.records import decode_records, encode_body
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.log import Log
 from quorumlog.metadata.levels import LEVEL_0_3, LEVEL_0_4, NEWEST
 from quorumlog.partition.values import Fetch
@@ -213,11 +214,11 @@ async def test_a_topic_with_a_key_index_stays_compressed_and_checks_conditions(s
         await wire.produce("t", built(RECORDS, "lz4"))
         assert stored(brokers)[0].header.codec == CODEC_PACKED | method
         with pytest.raises(ConditionFailed):
-            await brokers.broker.append_keyed("t", 0, native(), {b"3": ABSENT})
+            await brokers.broker.keyed.find("t", 0).append(native(), {b"3": ABSENT})
         for version in (0, 1):
-            ack = await brokers.broker.append_keyed("t", 0, native(), {b"3": version})
+            ack = await brokers.broker.keyed.find("t", 0).append(native(), {b"3": version})
             assert list(ack.versions) == [version + 1] * 10
-        assert len((await brokers.broker.read_key("t", 0, b"3", 0)).records) == 3
+        assert len((await brokers.broker.keyed.find("t", 0).read(KeyRead(b"3", 0))).records) == 3
         assert methods_in(await fetched(wire))[0] == method
 
 

@@ -22,12 +22,12 @@ from quorumlog.partition import key_reads, produce_queues
 from quorumlog.partition.bucket.storage import TieringConfig
 from quorumlog.partition.values import KeyedAck
 from quorumlog.protocol.leader_epochs import Admission
-from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.runtime.cached_reads import WouldBlock, may_block
 from quorumlog.runtime.scheduler import Work
 from quorumlog.types import ABSENT, KeySpan, RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers
+from support.key_indexes import discard
 from support.steps import let_steps_take
 from support.virtual_time import simulated
 
@@ -94,13 +94,15 @@ class Cold(Brokers):
     async def versions(self):
         found = []
         while True:
-            page = await self.broker.read_key("t", 0, b"key", found[-1] + 1 if found else 0)
+            page = await self.broker.keyed.find("t", 0).read(
+                KeyRead(b"key", found[-1] + 1 if found else 0)
+            )
             found += [version for _, _, _, version in page.records]
             if not page.has_more:
                 return found
 
     def append(self, expected, **fields):
-        return self.broker.append_keyed("t", 0, event(**fields), {b"key": expected})
+        return self.broker.keyed.find("t", 0).append(event(**fields), {b"key": expected})
 
 
 @asynccontextmanager
@@ -185,7 +187,7 @@ async def test_a_load_has_no_gap_if_its_key_is_truncated_and_erased_meanwhile():
     async with cold_stream(cleanup="scavenge", min_compaction_lag_ms=1) as cluster:
         load = await cluster.held_load()
         cluster.nodes["a"].host.reads._executor = cluster.nodes["a"]
-        await cluster.broker.truncate_key("t", 0, b"key", 15)
+        await cluster.broker.keyed.find("t", 0).truncate(b"key", 15)
         async with asyncio.timeout(600):
             while cluster.replica.log.batch_at(20).header.kind is not Kind.GAP:
                 await cluster.broker.produce("t", 0, event(b"other", bytes(20_000)))
@@ -308,7 +310,7 @@ async def at_offset(broker):
 
 
 async def in_group(broker):
-    return (await broker.append_together("t", 0, [(event(), {})], 0, ANY_TOPIC, None))[0]
+    return (await broker.keyed.find("t", 0).append_together([(event(), {})], 0, None))[0]
 
 
 @pytest.mark.parametrize("append", [from_kafka, at_offset, in_group])
@@ -340,15 +342,15 @@ def key_index(cluster):
 
 
 def append_together(cluster, *expected):
-    epochs, term, _ = cluster.broker.leader_epochs("t", 0, ANY_TOPIC)
-    admission = Admission(epochs, term, epochs.ends, None)
+    led = cluster.broker.led("t", 0)
+    admission = Admission(led.machine.epochs, led.replica.core.term, led.machine.epochs.ends, None)
     appends = [(event(key), {key: version}) for key, version in expected]
-    return cluster.broker.append_together("t", 0, appends, 0, ANY_TOPIC, admission)
+    return cluster.broker.keyed.find("t", 0).append_together(appends, 0, admission)
 
 
 async def read_together(cluster, *keys):
     reads = [KeyRead(key, 0, False, 0, 0) for key in keys]
-    pages = await cluster.broker.read_together("t", 0, reads, ANY_TOPIC)
+    pages = await cluster.broker.keyed.find("t", 0).read_together(reads)
     return {keys[number]: len(page.records) for number, page in pages.items()}
 
 
@@ -359,9 +361,12 @@ async def test_calls_for_other_keys_neither_wait_for_a_lookup_nor_void_it():
         broker, cluster.early_reads = cluster.broker, 1
         append = await cluster.held(cluster.append(EVENTS - 1))
         async with asyncio.timeout(10):
-            await broker.append_keyed("t", 0, event(b"other"), {b"other": EVENTS - 1})
-            assert len((await broker.read_key("t", 0, b"other", 0)).records) == EVENTS + 1
-            await broker.truncate_key("t", 0, b"other", 5)
+            await broker.keyed.find("t", 0).append(event(b"other"), {b"other": EVENTS - 1})
+            assert (
+                len((await broker.keyed.find("t", 0).read(KeyRead(b"other", 0))).records)
+                == EVENTS + 1
+            )
+            await broker.keyed.find("t", 0).truncate(b"other", 5)
             await broker.produce("t", 0, event(b"other", None))
             await broker.delete_before("t", 0, 10)
         await asyncio.sleep(2)
@@ -377,7 +382,7 @@ async def test_an_append_waits_for_a_lookup_with_its_record_id():
         cluster.early_reads = 1
         first = await cluster.held(cluster.append(EVENTS - 1, record_id=b"new"))
         same_id = event(b"other", record_id=b"new")
-        second = await cluster.held(cluster.broker.append_keyed("t", 0, same_id, {}))
+        second = await cluster.held(cluster.broker.keyed.find("t", 0).append(same_id, {}))
         cluster.disk_answers.set()
         await first
         with pytest.raises(RecordIdReused):
@@ -390,7 +395,7 @@ async def test_a_truncation_waits_for_a_lookup_of_its_key():
         cluster.early_reads = 1
         append = await cluster.held(cluster.append(KeySpan(0, 2 * EVENTS - 2, 0)))
         cluster.cache_index()
-        truncation = await cluster.held(cluster.broker.truncate_key("t", 0, b"key", 5))
+        truncation = await cluster.held(cluster.broker.keyed.find("t", 0).truncate(b"key", 5))
         cluster.disk_answers.set()
         await asyncio.gather(append, truncation)
 
@@ -411,7 +416,7 @@ async def test_a_check_is_repeated_if_retention_has_deleted_its_key_meanwhile():
 async def test_a_check_does_not_trust_an_index_that_was_discarded_meanwhile():
     async with cold_stream() as cluster:
         append = await cluster.held(cluster.append(ABSENT))
-        key_index(cluster)._index.discard(DamagedIndex("a wrong checksum"))
+        discard(key_index(cluster)._index)
         cluster.disk_answers.set()
         with pytest.raises(ConditionFailed):
             await append
@@ -477,7 +482,7 @@ async def test_cold_calls_share_a_thread_unless_it_takes_long():
 async def test_shared_reads_do_not_trust_an_index_that_was_discarded_meanwhile():
     async with cold_stream() as cluster:
         reads = await cluster.held(read_together(cluster, b"key", b"other"))
-        key_index(cluster)._index.discard(DamagedIndex("a wrong checksum"))
+        discard(key_index(cluster)._index)
         cluster.disk_answers.set()
         assert await reads == {}
 
@@ -505,5 +510,8 @@ async def test_a_long_read_waits_for_its_turn_before_its_first_step(count, is_de
         records = [RecordData(b"", b"long")] * count
         await cluster.broker.produce("t", 0, Draft.of(encode_body(records), count))
         with patch.object(key_reads, "defer", wraps=key_reads.defer) as defer:
-            assert len((await cluster.broker.read_key("t", 0, b"long", 0)).records) == count
+            assert (
+                len((await cluster.broker.keyed.find("t", 0).read(KeyRead(b"long", 0))).records)
+                == count
+            )
         assert defer.called == is_deferred

@@ -9,6 +9,8 @@ import pytest
 
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.format.records import encode_body
+from quorumlog.log.key_index.page_read import EarlierPage
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.partition.key_pages import (
     KEPT_S,
@@ -33,10 +35,10 @@ class Stream:
 
     async def append(self, value: bytes | None = b"value") -> None:
         draft = Draft.of(encode_body([RecordData(value, b"key")]), 1)
-        await self.broker.append_keyed("t", 0, draft, {})
+        await self.broker.keyed.find("t", 0).append(draft, {})
 
     async def versions(self, first: int = 0, **options: Any) -> list[int]:
-        page = await self.broker.read_key("t", 0, b"key", first, **options)
+        page = await self.broker.keyed.find("t", 0).read(KeyRead(b"key", first, **options))
         return [version for _, _, _, version in page.records]
 
 
@@ -109,7 +111,9 @@ def test_an_idle_node_keeps_no_records(offsets: list[int]) -> None:
     ("delete", "remaining"),
     [
         pytest.param(lambda stream: stream.append(None), [3], id="tombstone"),
-        pytest.param(lambda it: it.broker.truncate_key("t", 0, b"key", 2), [2], id="truncation"),
+        pytest.param(
+            lambda it: it.broker.keyed.find("t", 0).truncate(b"key", 2), [2], id="truncation"
+        ),
         pytest.param(lambda it: it.broker.delete_before("t", 0, 1), [1, 2], id="start of the log"),
     ],
 )
@@ -140,7 +144,7 @@ async def test_a_read_with_other_arguments_gets_its_own_result() -> None:
 
 
 def page_of(size_bytes: int) -> KnownPage:
-    return KnownPage.empty(b"key", "start", "deleted").extended([(bytes(size_bytes), 0, 0, 0)])
+    return KnownPage("start", EarlierPage([], "stamp"), size_bytes + 200)
 
 
 @simulated

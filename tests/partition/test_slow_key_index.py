@@ -54,13 +54,13 @@ class SlowIndex(Brokers):
         return draft, dict.fromkeys(keys, ABSENT)
 
     async def append(self):
-        ack = await self.broker.append_keyed("t", 0, *self.batch())
-        self.most_held = max(self.most_held, self.index._appends.held_records)
+        ack = await self.broker.keyed.find("t", 0).append(*self.batch())
+        self.most_held = max(self.most_held, self.index.recent.held_records)
         return ack
 
     async def produce(self):
         ack = await self.broker.produce("t", 0, self.batch()[0])
-        self.most_held = max(self.most_held, self.index._appends.held_records)
+        self.most_held = max(self.most_held, self.index.recent.held_records)
         return ack
 
     async def waiting_append(self):

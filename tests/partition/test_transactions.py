@@ -22,6 +22,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft, Kind, iterate_batches
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.format.transaction_end import Outcome
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.metadata.levels import LEVEL_0_3
 from quorumlog.partition.producer_states import producer_states
 from quorumlog.partition.transactions import (
@@ -214,7 +215,7 @@ async def test_a_key_index_and_transactions_exclude_each_other():
         await brokers.propose(alter_topic={"name": "t", "config": {"key_index": True}})
         await asyncio.sleep(2)
         with pytest.raises(InvalidArgument, match="has had transactions"):
-            await brokers.broker.read_key("t", 0, b"x", 0)
+            await brokers.broker.keyed.find("t", 0).read(KeyRead(b"x", 0))
 
 
 @simulated

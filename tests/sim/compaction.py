@@ -16,6 +16,7 @@ from typing import Any, Final
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import ConditionFailed, OffsetOutOfRange, QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.key_index.page_read import present_keys
 from quorumlog.log.key_index.reading import decode_versioned, read_entries
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.types import CheckpointMove, NodeId, RaftGroupId, RecordData, VersionedRecord
@@ -273,7 +274,8 @@ class CompactedTopic:
                 indexed += [offset for _, offset, _, _ in page]
             of_key = [each for each in found if each.key == key and each.offset in needed]
             is_present = bool(of_key) and of_key[-1].value is not None
-            if indexed != [each.offset for each in of_key] or index.is_present(key) != is_present:
+            listed, _ = present_keys(index, key, None, 1)
+            if indexed != [each.offset for each in of_key] or (key in listed) != is_present:
                 raise Violation(f"{node.node_id}: the index of {key!r} has {indexed} for {of_key}")
 
     def _expected(self, *, by_key: bool = False) -> list[VersionedRecord]:

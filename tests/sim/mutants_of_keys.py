@@ -5,7 +5,8 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
-from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
+from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.partition import keyed_records
 from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
@@ -43,14 +44,14 @@ def _with_cold_keys(drawn: Swarm) -> Swarm:
 
 
 def _versions_not_compared(check: Any) -> Any:
-    def mutant(self: KeyedAppends, append: object) -> None:
+    def mutant(self: KeyedAppends, append: object, stamp: object) -> None:
         """Every condition is met."""
 
     return mutant
 
 
 def _ids_not_compared(check_record_ids: Any) -> Any:
-    def mutant(self: KeyedAppends, append: object) -> None:
+    def mutant(self: KeyedAppends, append: object, stamp: object) -> None:
         """A repeated append is a new one."""
 
     return mutant

@@ -61,7 +61,7 @@ class SlowLoading:
                     replica,
                     index._add_applied,
                     lambda: replica.log.end_offset - index.missing_records,
-                    lambda: index._is_closing,
+                    lambda: index.is_closing,
                 )
 
         tables._start_server, indexes._open = start_slow_server, open_slow_index

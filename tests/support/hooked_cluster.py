@@ -166,7 +166,7 @@ class HookedCluster:
     def _produce(self, broker, produce, topic, partition, draft, token, topic_id):
         if not self.produce_script:
             return produce(topic, partition, draft, token, topic_id)
-        broker.leader_epochs(topic, partition, topic_id)  # raises NotLeader
+        broker.led(topic, partition, topic_id)  # raises NotLeader
         if isinstance(error := self.produce_script.popleft(), OutcomeUnknown):
             produce(topic, partition, draft, token, topic_id)
         raise error

@@ -4,6 +4,7 @@ from contextlib import closing
 from pathlib import Path
 
 from quorumlog.log.key_index.runs.store import RunKeyStore
+from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.runtime.system import SystemDisk
 
 MANY = 1 << 40
@@ -25,3 +26,9 @@ def entries_in(path: Path) -> int:
 def contents_of(directory: Path, pattern: str = "*") -> dict[Path, bytes]:
     paths = (path for path in directory.rglob(pattern) if path.is_file())
     return {path.relative_to(directory): path.read_bytes() for path in paths}
+
+
+def discard(index):
+    """As another thread does that has found damage."""
+    index.note_damage(DamagedIndex("a wrong checksum"), index.discards)
+    index.discard_if_damaged()

@@ -12,6 +12,7 @@ from quorumlog.cleaning.retention import RetentionConfig
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
 from quorumlog.log.format.batch import Draft, iterate_batches
 from quorumlog.log.format.records import decode_records, encode_body
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.metadata import level_raise
@@ -56,7 +57,7 @@ class Store(Tiered):
 
     async def write(self, *records, node="a"):
         draft = Draft.of(encode_body(records), len(records))
-        return await self.nodes[node].broker.append_keyed("t", 0, draft, {})
+        return await self.nodes[node].broker.keyed.find("t", 0).append(draft, {})
 
     async def delete_stream(self, stream, node="a"):
         return (await self.write(RecordData(None, stream.encode()), node=node)).base_offset
@@ -67,7 +68,9 @@ class Store(Tiered):
     async def versions(self, stream, node="a"):
         broker, found = self.nodes[node].broker, []
         while True:
-            page = await broker.read_key("t", 0, stream.encode(), found[-1] + 1 if found else 0)
+            page = await broker.keyed.find("t", 0).read(
+                KeyRead(stream.encode(), found[-1] + 1 if found else 0)
+            )
             found += [decoded(*each).version for each in page.records]
             if not page.has_more:
                 return found
@@ -176,7 +179,7 @@ async def test_tombstones_stay_in_the_objects_when_their_stream_is_deleted_or_tr
         for _ in range(2):
             await store.delete_stream("gone")
             await store.add(2, "gone")
-        await store.broker.truncate_key("t", 0, b"gone", 15)
+        await store.broker.keyed.find("t", 0).truncate(b"gone", 15)
         await store.add(40, "other")
         await asyncio.sleep(3)
         assert store.replica().log.start_offset > 96
@@ -197,7 +200,7 @@ async def test_a_new_replica_builds_the_same_index_from_the_rewritten_objects():
     async with Store("abcd") as store:
         await store.opened(**SCAVENGE)
         await store.delete_stream("gone")
-        await store.broker.truncate_key("t", 0, b"kept", 30)
+        await store.broker.keyed.find("t", 0).truncate(b"kept", 30)
         await store.add(1, "gone")
         await store.add(40, "other")
         await asyncio.sleep(ROUND_S)

@@ -18,6 +18,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft, iterate_batches
 from quorumlog.log.format.records import decode_records, encode_body
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.segments.key_ring import KeyRing
@@ -151,7 +152,7 @@ async def test_times_are_found_in_the_bucket_and_on_the_disks():
 async def offsets_of_key(broker, key, *, reverse=False):
     offsets, version = [], MAX_VERSION if reverse else 0
     while version >= 0:
-        page = await broker.read_key("t", 0, key, version, reverse=reverse)
+        page = await broker.keyed.find("t", 0).read(KeyRead(key, version, reverse=reverse))
         records = [decoded(*each) for each in page.records]
         offsets += [each.offset for each in records]
         assert all(each.value == value_of(each.offset) for each in records)
@@ -167,9 +168,9 @@ async def test_a_new_replica_copies_the_local_part_and_knows_all_keys():
     async with Tiered("abcd") as cluster:
         await cluster.filled(0, key_index=True)
         first = Draft.of(encode_body([RecordData(value_of(0), b"old", {RECORD_ID: b"id"})]), 1)
-        await cluster.broker.append_keyed("t", 0, first, {})
+        await cluster.broker.keyed.find("t", 0).append(first, {})
         await cluster.append(1, 301)
-        await cluster.broker.truncate_key("t", 0, b"2", 50)
+        await cluster.broker.keyed.find("t", 0).truncate(b"2", 50)
         await cluster.append(301, COUNT + 1)
         assert await offsets_of_key(cluster.broker, b"1") == list(range(1, COUNT + 1, 3))
         group = cluster.group("t")
@@ -180,12 +181,12 @@ async def test_a_new_replica_copies_the_local_part_and_knows_all_keys():
         broker = cluster.nodes["d"].broker
         assert await offsets_of_key(broker, b"1", reverse=True) == list(range(COUNT - 2, 0, -3))
         assert await offsets_of_key(broker, b"2") == list(range(152, COUNT + 1, 3))
-        assert (await broker.append_keyed("t", 0, first, {})).is_duplicate
+        assert (await broker.keyed.find("t", 0).append(first, {})).is_duplicate
         cluster.bucket.is_down = True
         second = Draft.of(encode_body([RecordData(b"", b"old")]), 1)
         with pytest.raises(ConditionFailed):
-            await broker.append_keyed("t", 0, second, {b"old": 1})
-        assert (await broker.append_keyed("t", 0, second, {b"old": 0})).versions == (1,)
+            await broker.keyed.find("t", 0).append(second, {b"old": 1})
+        assert (await broker.keyed.find("t", 0).append(second, {b"old": 0})).versions == (1,)
 
 
 @pytest.mark.long

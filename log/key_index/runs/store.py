@@ -42,8 +42,9 @@ if TYPE_CHECKING:
 
 _FLUSH_S: Final = 5.0
 """Rows wait this long for a flush."""
-_PURGE_S: Final = 3600.0
-"""The keys and ids of removed records leave the files after this time, even if they are few."""
+_PURGE_S: Final = 3000.0
+"""The keys and ids of removed records leave the files after this time, even if they are few. The
+promise is an hour."""
 _PURGE_BYTES_PER_RECORD: Final = 256
 """With one removed record for this many bytes, about a quarter of the index is useless."""
 
@@ -72,6 +73,9 @@ class RunKeyStore:
 
     def covered(self) -> Covered:
         return self._layers.view.state.covered
+
+    def start_offset(self) -> int:
+        return self._layers.view.state.start_offset
 
     def end_offset(self) -> int:
         return self._layers.view.state.end_offset

@@ -15,7 +15,7 @@ no records: if another node leads, it raises ``NotLeader`` with that node's addr
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -54,7 +54,8 @@ from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.bucket.storage import NOT_CONFIGURED
 from quorumlog.partition.client_state import ClientState
 from quorumlog.partition.key_lookups import LookupNeeded
-from quorumlog.partition.keyed_records import KeyedRecordHandler
+from quorumlog.partition.key_reads import read_page_now
+from quorumlog.partition.keyed_records import KeyedPartitions
 from quorumlog.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.partition.produce_queues import ProduceQueues
 from quorumlog.partition.producers import Duplicate, InFlight, unwrapped
@@ -70,10 +71,7 @@ from quorumlog.partition.values import (
     CheckpointAck,
     ClusterView,
     Fetch,
-    GroupedOutcome,
     Isolation,
-    KeyedAck,
-    KeyPage,
     OffsetInfo,
     PartitionStatus,
     ProduceAck,
@@ -81,7 +79,6 @@ from quorumlog.partition.values import (
 )
 from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol.advice import LOST_ENDS, LOST_FENCE, LOST_OUTPUTS, SLOW_COMMIT
-from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -94,7 +91,7 @@ from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.status.gossip_view import RUNNING, without_removed
 from quorumlog.status.reports.usage import DiskFault, Usage
-from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, CheckpointMove, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
@@ -155,7 +152,7 @@ class Broker:
         self._client_state = ClientStateHandler(self.led, self._check_fence)
         self._key_indexes = controller.key_indexes
         self._produce_queues = ProduceQueues(host.budgets.lookup_bytes)
-        self._keyed_records = KeyedRecordHandler(
+        self.keyed = KeyedPartitions(
             lead=self.led,
             indexes=self._key_indexes,
             append_records=partial(self._append_records, has_versions=True),
@@ -542,13 +539,6 @@ class Broker:
     def _check_fence(self, group: RaftGroupId) -> None:
         self._metadata.check_loss_guard(self._metadata.topic_of(group).name, LOST_FENCE)
 
-    def leader_epochs(
-        self, topic: str, partition: int, topic_id: TopicId
-    ) -> tuple[LeaderEpochs, int, int]:
-        """The epochs, the term and the high watermark of a partition. Raises NotLeader."""
-        led = self.led(topic, partition, topic_id)
-        return led.machine.epochs, led.replica.core.term, led.replica.high_watermark.value
-
     def local_start(self, topic: str, partition: int) -> int:
         """The offset from which :meth:`fetch` does not wait for a bucket. Raises NotLeader."""
         return self._leading(self.metadata.partition(topic, partition)).log.start_offset
@@ -559,150 +549,29 @@ class Broker:
         machine = self.led(topic, partition).machine
         return max(machine.compaction.compacted_to, machine.transactions.purge.purge_to)
 
-    async def append_keyed(
+    def read_key_now(
         self,
         topic: str,
         partition: int,
-        draft: Draft,
-        conditions: ExpectedVersions,
-        expected_end: int | None = None,
-        fencing_token: int = 0,
-        topic_id: TopicId = ANY_TOPIC,
-        checkpoint: CheckpointMove | None = None,
-        admission: Admission | None = None,
-        order: asyncio.Lock | None = None,
-    ) -> KeyedAck:
-        """Append a batch to a topic with a key index if all conditions are met.
-
-        If the partition has a record with the id of a new one, nothing is appended, and the result
-        is that of the first request, whatever the conditions are. ``checkpoint`` moves together
-        with the records. An append does not overtake a lookup of one with the same ``order``.
-
-        Raises:
-            ConditionFailed: keys or the checkpoint are not as expected.
-            RecordIdReused: the partition has another record with one of the ids.
-            MayBeForgotten: records of an earlier attempt may have been removed.
-            InvalidArgument: the topic has no key index.
-            All errors of :meth:`append_at`.
-        """
-        return await self._keyed_records.append(
-            topic,
-            partition,
-            draft,
-            conditions,
-            expected_end,
-            fencing_token,
-            topic_id,
-            checkpoint,
-            admission,
-            order,
-        )
-
-    async def append_together(
-        self,
-        topic: str,
-        partition: int,
-        appends: Sequence[tuple[Draft, ExpectedVersions]],
-        fencing_token: int,
         topic_id: TopicId,
-        admission: Admission | None,
-    ) -> Sequence[GroupedOutcome]:
-        """As :meth:`append_keyed` for each of ``appends``, which are not compressed. They share a
-        batch where possible."""
-        return await self._keyed_records.append_together(
-            topic, partition, appends, fencing_token, topic_id, admission
-        )
-
-    async def read_key(
-        self,
-        topic: str,
-        partition: int,
-        key: bytes,
-        version: int,
-        *,
-        reverse: bool = False,
-        max_records: int = 0,
-        min_offset: int = 0,
-        topic_id: TopicId = ANY_TOPIC,
-    ) -> RecordPage:
-        """The records of ``key`` from ``version`` on, or back from it with ``reverse``. Without
-        those before ``min_offset``.
-
-        Raises:
-            InvalidArgument: the topic has no key index.
-            UnknownTopic, PartitionOutOfRange, NotLeader, Unavailable.
-        """
-        return await self._keyed_records.read(
-            topic, partition, key, version, reverse, max_records, min_offset, topic_id
-        )
-
-    async def read_together(
-        self, topic: str, partition: int, reads: Sequence[KeyRead], topic_id: TopicId
-    ) -> Mapping[int, RecordPage]:
-        """As :meth:`read_key` for each of ``reads``, by their numbers. A read is omitted if it
-        fails, or would delay the others."""
-        return await self._keyed_records.read_together(topic, partition, reads, topic_id)
-
-    def peek_key(
-        self,
-        topic: str,
-        partition: int,
-        key: bytes,
-        version: int,
-        *,
-        reverse: bool,
-        max_records: int,
-        min_offset: int,
-        topic_id: TopicId,
+        read: KeyRead,
         seen_offsets: Sequence[int],
     ) -> RecordPage:
-        """As :meth:`read_key`, from memory and in any thread. Only a node without a network does
-        this, because it needs no read barrier.
+        """As ``KeyedPartition.read``, from memory and in any thread. Only a node without a network
+        does this, because it needs no read barrier.
 
         Raises:
-            WouldBlock: :meth:`read_key` has to answer, or to raise its error.
+            WouldBlock: a request has to get the page, or its error.
             HistoryLost: one of ``seen_offsets`` is lost.
         """
         led = self._led.get((topic, partition, topic_id))
         if led is None or not (led.replica.is_alone and led.replica.serving):
             raise WouldBlock
+        index = self._key_indexes.get(led.group)
+        if index is None or index.replica is not led.replica or led.machine.transactions.is_used:
+            raise WouldBlock
         led.check_not_lost(seen_offsets)
-        return self._keyed_records.peek(led, key, version, reverse, max_records, min_offset)
-
-    async def list_keys(
-        self,
-        topic: str,
-        partition: int,
-        prefix: bytes = b"",
-        after: bytes | None = None,
-        *,
-        max_keys: int = 0,
-        topic_id: TopicId = ANY_TOPIC,
-    ) -> KeyPage:
-        """The keys that begin with ``prefix``, after the key ``after``. Raises as
-        :meth:`read_key`."""
-        return await self._keyed_records.keys(topic, partition, prefix, after, max_keys, topic_id)
-
-    async def truncate_key(
-        self,
-        topic: str,
-        partition: int,
-        key: bytes,
-        before_version: int,
-        topic_id: TopicId = ANY_TOPIC,
-        fencing_token: int = 0,
-    ) -> None:
-        """Delete the records of ``key`` before ``before_version``, except its newest record.
-
-        ``fencing_token`` is checked and stored as in :meth:`produce`, even if no record is deleted.
-
-        Raises as :meth:`read_key`, and:
-            StaleFencingToken: the partition has a newer token.
-            OutcomeUnknown: the records may still be deleted. The call can be repeated.
-        """
-        await self._keyed_records.truncate(
-            topic, partition, key, before_version, topic_id, fencing_token
-        )
+        return read_page_now(index, read)
 
     async def fetch(
         self,

@@ -31,6 +31,7 @@ from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.compression import readable_methods
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.net.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.partition.values import At, Earliest, Fetch, Latest, OffsetInfo, ProduceAck, Start
@@ -284,7 +285,7 @@ class LeaderRelay:
     async def first_of_key(
         self, topic: str, partition: int, key: bytes, min_offset: int, topic_id: TopicId
     ) -> VersionedRecord | None:
-        """The first record of :meth:`Broker.read_key` from ``min_offset`` on, from the leader."""
+        """The first record of ``key`` from ``min_offset`` on, from the leader."""
         request = pb.ReadKeyRequest(
             topic=topic,
             partition=partition,
@@ -295,9 +296,8 @@ class LeaderRelay:
         )
 
         async def locally() -> VersionedRecord | None:
-            page = await self._broker.read_key(
-                topic, partition, key, 0, max_records=1, min_offset=min_offset, topic_id=topic_id
-            )
+            keyed = self._broker.keyed.find(topic, partition, topic_id)
+            page = await keyed.read(KeyRead(key, max_records=1, min_offset=min_offset))
             return decoded(*page.records[0]) if page.records else None
 
         async def remotely(address: str, limit_s: float) -> VersionedRecord | None:

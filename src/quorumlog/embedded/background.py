@@ -62,9 +62,13 @@ class Stop:
 
 
 class Syncer:
-    """Calls ``sync`` ``interval_s`` seconds after the first write since the last call."""
+    """Calls ``sync`` ``interval_s`` seconds after the first write since the last call, and after
+    ``idle_s`` seconds without any."""
 
-    def __init__(self, sync: Callable[[], None], interval_s: float) -> None:
+    def __init__(
+        self, sync: Callable[[], None], interval_s: float, idle_s: float | None = None
+    ) -> None:
+        self._idle_s = idle_s
         self._sync = sync
         self._interval_s = interval_s
         self._messages: SimpleQueue[bool] = thread_queue()
@@ -84,9 +88,10 @@ class Syncer:
         self._thread.join()
 
     def _run(self) -> None:
-        while self._messages.get():
+        while True:
             try:
-                if not self._messages.get(timeout=self._interval_s):
+                is_written = self._messages.get(timeout=self._idle_s)
+                if not is_written or not self._messages.get(timeout=self._interval_s):
                     return
             except Empty:
                 pass

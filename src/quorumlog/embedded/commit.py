@@ -27,7 +27,8 @@ from quorumlog.signal_handlers import has_interrupted, reraise_interruption
 from quorumlog.types import Appended, ExpectedVersions, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
+    from quorumlog.log.key_index.appends import KeyedAppends
+    from quorumlog.log.key_index.recent import PreparedBatch
 
 _FIRST_TERM = 1
 _KEPT_BATCHES: Final = 256
@@ -170,7 +171,7 @@ class GroupCommit:
         Raises:
             WrongExpectedOffset: the log, including appends that wait for a flush, has another end.
             LogFenced, Closed
-            KnownRecordId, ConditionFailed, IndexBehind, DamagedIndex: only with a key index, see
+            KnownRecordId, ConditionFailed, IndexBehind: only with a key index, see
                 :meth:`KeyedAppends.prepare`.
         """
         self._check_not_reentered()
@@ -197,7 +198,7 @@ class GroupCommit:
                     self._waiting.remove(ticket)
                 raise
             if self.keyed is not None:
-                self.keyed.appended(batch)
+                self.keyed.recent.appended(batch)
         return ticket
 
     def _stamp(self, draft: Draft, expected_end: int | None) -> Batch:
@@ -327,7 +328,7 @@ class GroupCommit:
                 ticket.error = _rolled_back(error)
             self._log.truncate(self._log.durable_index + 1)
             if self.keyed is not None:
-                self.keyed.reset()
+                self.keyed.recent.reset()
             # In one statement. After an interruption between two statements, the next appends would
             # be rolled back too.
             self._waiting, self._full = none_waiting, None

@@ -1,9 +1,9 @@
 """The key index of an embedded log: appends with versions, and reads by key.
 
 With ``key_index=True``, the records of each key get the *versions* 0, 1, 2 and so on, and an append
-can have conditions on them. :class:`KeyedLog` connects the parts of :mod:`quorumlog.log.key_index`
-to the log. A thread writes the index shortly after each append. The index is derived from the log,
-so a call that finds it damaged clears it, builds it again and repeats its work.
+can have conditions on them. The rules are in :mod:`quorumlog.log.key_index`. :class:`KeyedLog` runs
+them in the calling thread. If they raise ``IndexBehind``, it advances the index, and repeats the
+call. A thread of its own advances the index shortly after each append.
 
 An append takes one of three ways:
 
@@ -15,14 +15,11 @@ In the last two ways, appends that have no key in common become one batch, which
 is not possible, each gets its own batch, and they still share one flush.
 
 A *draft* is an encoded batch that has no offsets yet. ``GroupCommit.submit`` checks its conditions,
-appends it, and returns a *ticket*, which gets the outcome of the flush. The *store* is where the
-index keeps its entries. If a record has an id that the log has already, the check raises
-``KnownRecordId``, and the append gets the result of the earlier one.
+appends it, and returns a *ticket*, which gets the outcome of the flush.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
@@ -35,23 +32,20 @@ from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (
     Closed,
     ConditionFailed,
-    Corrupt,
     OffsetOutOfRange,
     QuorumlogError,
-    RecordIdReused,
     StorageError,
 )
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId, PreparedBatch
+from quorumlog.log.key_index.appends import KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.files import new_index
+from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS, KeyRead, RecordPage
-from quorumlog.log.key_index.reading import (
-    PageReader,
-    earlier_versions,
-)
+from quorumlog.log.key_index.page_read import PageRead, present_keys
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.log.key_index.store import Conversion, DamagedIndex, Found, KeyStore
+from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
 from quorumlog.runtime.complete_reads import complete_read
@@ -69,6 +63,9 @@ _log = get_logger(__name__)
 _ADVANCE_S: Final = 0.2
 """The delay between an append and its entry in the store."""
 
+_IDLE_S: Final = 60.0
+"""An idle log looks this often for keys that are due to leave the index."""
+
 _MAINTENANCE_S: Final = 0.6
 """After this much of a long merge or a conversion, the thread pauses, and advances the index."""
 
@@ -84,17 +81,10 @@ _LAST_POSITION_STEPS: Final = 4
 _MAX_PAGE: Final = 512
 _NOTHING: Final = Appended(Offset(0), ())
 """The result of an append that has none yet."""
-_ATTEMPTS: Final = 3
-"""How often a call is tried, with a repair of the index in between."""
+_ATTEMPTS: Final = 5
+"""How often a call is tried. In between, the index advances, or is built again."""
 
-_NOT_JOINED: Final = (
-    ConditionFailed,
-    KnownRecordId,
-    NotIndependent,
-    IndexBehind,
-    DamagedIndex,
-    StorageError,
-)
+_NOT_JOINED: Final = (ConditionFailed, KnownRecordId, NotIndependent, IndexBehind, StorageError)
 """After these errors of a joined batch, the appends are tried one by one. So each gets its own
 result."""
 
@@ -127,10 +117,7 @@ class KeyedAppend:
 
 class KeyedLog:
     """The part of an embedded log that deals with keys. Any thread may call any method. All of them
-    block, except ``enqueue``.
-
-    Reads first bring the index to the end of the log, so they see every append that has returned.
-    """
+    block, except ``enqueue``. Reads see every append that has returned."""
 
     def __init__(
         self,
@@ -144,11 +131,11 @@ class KeyedLog:
         self._is_stopped = self._is_closed = False
         self._index = new_index(log, store)
         self._index.open()
-        if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
-            # One step of the conversion, because a short program ends before the thread begins.
-            with suppress(DamagedIndex):
-                self._index.maintain(monotonic())
-        self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
+        now_s = monotonic()
+        if self._index.successor is not None or self._index.has_expired_entries(now_s):
+            self._index.maintain(now_s)  # one step, because a short program ends before the thread
+        self._recent = RecentKeys(log, self._index)
+        self._appends = KeyedAppends(self._recent, compression_level)
         commits.keyed = self._appends
         self._queue: deque[KeyedAppend] = deque()
         """The appends of ``enqueue``."""
@@ -159,7 +146,7 @@ class KeyedLog:
         self._appending = Lock()
         """Held by the thread that carries out the appends of the others."""
         self._positions = PositionWriter(log)
-        self._thread = Syncer(self._advance_quietly, _ADVANCE_S)
+        self._thread = Syncer(self._advance_quietly, _ADVANCE_S, _IDLE_S)
         # The store may be behind the log, or new.
         self._thread.written()
 
@@ -183,19 +170,9 @@ class KeyedLog:
     ) -> Ticket:
         """Append ``draft`` without flushing it, also while the index has to be rebuilt. The caller
         then commits the ticket, or flushes."""
-        if self._appends.held_records > _MAX_HELD_RECORDS:
+        if self._recent.held_records > _MAX_HELD_RECORDS:
             self._advance()
-        for _ in range(_ATTEMPTS):
-            try:
-                return self._commits.submit(draft, expected_end, conditions)
-            except IndexBehind:
-                self._advance()
-            except DamagedIndex as error:
-                self._index.discard(error)
-            except StorageError:
-                self._check_not_closed()
-                raise
-        raise StorageError("the key index cannot be read")
+        return self._with_index(partial(self._commits.submit, draft, expected_end, conditions))
 
     def append(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions
@@ -208,13 +185,21 @@ class KeyedLog:
         # A signal handler may interrupt the main thread, so no other append may depend on it.
         if is_busy and get_ident() != main_thread().ident:
             return self._append_with_others(KeyedAppend(draft, expected_end, conditions))
-        try:
-            ticket = self.submit(draft, expected_end, conditions)
-        except KnownRecordId as known:
-            earlier = self._earlier(draft, known)
-            return KeyedAppend(draft, expected_end, conditions, is_done=True, appended=earlier)
-        self._commits.commit(ticket)
-        return ticket
+        return self._append_alone(draft, expected_end, conditions)
+
+    def _append_alone(
+        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
+    ) -> Ticket | KeyedAppend:
+        while True:
+            try:
+                ticket = self.submit(draft, expected_end, conditions)
+            except KnownRecordId as known:
+                earlier = self._earlier(draft, known)
+                if earlier is None:
+                    continue
+                return KeyedAppend(draft, expected_end, conditions, is_done=True, appended=earlier)
+            self._commits.commit(ticket)
+            return ticket
 
     def _append_with_others(self, append: KeyedAppend) -> KeyedAppend:
         """Wait for the present flush. Then one thread carries out the appends of all that have
@@ -269,13 +254,13 @@ class KeyedLog:
         if len(appends) > 1 and self._append_together(appends):
             return
         tickets: list[tuple[KeyedAppend, Ticket]] = []
-        repeated: list[tuple[KeyedAppend, KnownRecordId]] = []
+        repeated: list[KeyedAppend] = []
         for append in appends:
             try:
                 ticket = self.submit(append.draft, append.expected_end, append.conditions)
                 tickets.append((append, ticket))
-            except KnownRecordId as known:
-                repeated.append((append, known))
+            except KnownRecordId:
+                repeated.append(append)
             except QuorumlogError as error:
                 append.error = error
         try:
@@ -288,9 +273,10 @@ class KeyedLog:
                 append.error = ticket.error
                 append.is_done = ticket.is_done
         # After the flush, because the earlier append may be one of this round.
-        for append, earlier in repeated:
+        for append in repeated:
             try:
-                append.appended = self._earlier(append.draft, earlier)
+                done = self._append_alone(append.draft, append.expected_end, append.conditions)
+                append.appended, append.timestamp_ms = done.appended, done.timestamp_ms
                 append.is_done = True
             except QuorumlogError as error:
                 append.error = error
@@ -304,7 +290,7 @@ class KeyedLog:
             if append.conditions is None or append.expected_end is not None:
                 return False
             parts.append((append.draft, append.conditions))
-        if size_bytes > MAX_JOINED_BYTES or self._appends.held_records > _MAX_HELD_RECORDS:
+        if size_bytes > MAX_JOINED_BYTES or self._recent.held_records > _MAX_HELD_RECORDS:
             return False
         draft, conditions = joined(parts)
         shares: list[tuple[int, tuple[int, ...]]] = []
@@ -327,19 +313,15 @@ class KeyedLog:
                 append.is_done = ticket.is_done
         return True
 
-    def _earlier(self, draft: Draft, known: KnownRecordId) -> Appended:
-        """The result of the earlier append with the same record ids, once it is durable.
-
-        Raises:
-            RecordIdReused: the records are not the same.
-        """
-        offset = known.offset
-        if offset >= self._commits.durable_end:
+    def _earlier(self, draft: Draft, known: KnownRecordId) -> Appended | None:
+        """As :meth:`KeyedAppends.repeated`, once the earlier append is durable."""
+        if known.offset >= self._commits.durable_end:
             self._commits.flush()
-        versions = earlier_versions(self._log.batch_at(offset), offset, draft)
-        if versions is None:
-            raise RecordIdReused(known.record_id, offset)
-        return Appended(offset, versions, is_duplicate=True)
+        try:
+            batch = self._log.batch_at(known.offset)
+        except OffsetOutOfRange:
+            return None  # retention has removed it, or a full disk has rolled it back
+        return self._appends.repeated(draft, known, batch)
 
     def truncate(self, key: bytes, before_version: int) -> None:
         """Implement :meth:`EmbeddedLog.truncate_key`."""
@@ -356,34 +338,20 @@ class KeyedLog:
 
     def read_page(self, read: KeyRead) -> RecordPage:
         """One page of the records of a key."""
-        limit = read.max_records or MAX_PAGE_RECORDS
-        find = partial(self._index.entries, read.key, min_offset=read.min_offset)
-        while True:
-            entries = self._query(partial(find, read.version, limit, reverse=read.reverse))
-            stamp, page = self._index.removal_stamp, PageReader(entries)
-            with suppress(OffsetOutOfRange):
-                try:
-                    while not page.read_some(self._log.records_at):
-                        pass
-                except Corrupt:
-                    if not page.records:  # otherwise the next page raises it
-                        raise
-                if self._positions.is_due:  # after a damaged row, or a compaction
-                    self._thread.written()
-                has_more = page.count < len(entries) or page.count == limit
-                newest = self._index.newest(read.key) if has_more and not read.reverse else None
-                if stamp == self._index.removal_stamp:
-                    return RecordPage(page.records, has_more, newest.offset + 1 if newest else 0)
+        # In this order, so that no batch before the offset is after the index.
+        end_offset, last_index = self._commits.durable_end, self._commits.durable_index
+        reading = PageRead(self._recent, Committed(last_index, end_offset), read)
+        page = self._with_index(partial(reading.run, self._log.records_at))
+        if self._positions.is_due:  # after a damaged row, or a compaction
+            self._thread.written()
+        return page
 
     def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.
         Raises StorageError and Closed."""
-        try:
-            found = self._index.find(selectors, offsets, limit)
-        except DamagedIndex as error:
-            self._index.discard(error)
+        found = self._index.find(selectors, offsets, limit)
+        if self._index.is_damaged:
             self._thread.written()
-            return Found(offsets, None)
         self._check_not_closed()
         return found
 
@@ -393,36 +361,32 @@ class KeyedLog:
         tombstone."""
         after: bytes | None = None
         while True:
-            found = self._query(partial(self._index.keys, prefix, after, _MAX_PAGE))
-            for key in found:
-                if self._query(partial(self._index.is_present, key)):
-                    yield key
-            if len(found) < _MAX_PAGE:
+            keys, after = self._query(partial(present_keys, self._index, prefix, after, _MAX_PAGE))
+            yield from keys
+            if after is None:
                 return
-            after = found[-1]
 
     def _query(self, query: Callable[[], T]) -> T:
-        """Bring the index to the end of the log, and return ``query()``. A damaged index is built
-        again."""
+        """Return ``query()`` when the index has every append that has returned."""
+        return self._with_index(partial(self._index.ask, query, self._commits.durable_index))
+
+    def _with_index(self, call: Callable[[], T]) -> T:
+        """Return ``call()``, and advance the index whenever it needs that."""
         for _ in range(_ATTEMPTS):
-            discards, durable_index = self._index.discards, self._commits.durable_index
-            self._advance()
-            if self._is_stopped and self._index.covered_index < durable_index:
-                raise Closed("the log is closed")  # a stopped index does not advance
             try:
-                result = query()
-                if discards == self._index.discards:  # or another thread has found damage
-                    return result
-            except DamagedIndex as error:
-                self._index.discard(error)
+                return call()
+            except IndexBehind:
+                if self._is_stopped:
+                    raise Closed("the log is closed") from None  # a stopped index does not advance
             except StorageError:
                 self._check_not_closed()
                 raise
+            self._advance()
         raise StorageError("the key index cannot be read")
 
     def _advance(self) -> None:
         try:
-            self._index.advance(self._commits.durable_index, self._appends.versions_of)
+            self._index.advance(self._commits.durable_index, self._recent.versions_of)
         except StorageError:
             self._check_not_closed()
             raise
@@ -431,6 +395,13 @@ class KeyedLog:
         """A signal handler or another thread may close the log during a call."""
         if self._is_closed:
             raise Closed("the log is closed")
+
+    def drop_removed(self) -> None:
+        """Remove the keys of expired and compacted records from the files of the index, as far as
+        that is due. A short program ends before the thread does it."""
+        index = self._index
+        while index.successor is None and index.needs_maintenance(now_s := monotonic()):
+            index.maintain(now_s)
 
     def _advance_quietly(self) -> None:
         """The work of the thread: add the new batches to the index, and maintain its store."""
@@ -442,13 +413,10 @@ class KeyedLog:
                     self._thread.written()
                     break
                 self._index.maintain(now_s)
-        except DamagedIndex as error:
-            self._index.discard(error)
-            self._thread.written()
         except (QuorumlogError, OSError) as error:
             # The next append or read tries again, and reports the error.
             _log.warning("key_index_not_advanced", error=str(error))
-        if self._write_positions(_POSITION_STEPS):
+        if self._write_positions(_POSITION_STEPS) or self._index.is_damaged:
             self._thread.written()
 
     def _write_positions(self, max_steps: int) -> bool:

@@ -589,6 +589,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         with self._maintenance_mutex:
             self._maintenance = self._maintenance or create_maintenance(self._cleaning)
             report = self._waking(self._maintenance.run_once)
+            if self._keyed is not None:
+                self._keyed.drop_removed()
         self.last_housekeeping = report
         return report
 

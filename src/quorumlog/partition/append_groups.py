@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId, ParsedAppend
+from quorumlog.log.key_index.appends import KnownRecordId, ParsedAppend
+from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import Append, joined
-from quorumlog.log.key_index.store import DamagedIndex
 from quorumlog.partition.key_lookups import (
     KeyLookups,
     LookupNeeded,
@@ -60,7 +60,7 @@ class AppendGroup:
                     passed.append(number)
             except InvariantViolation:
                 raise
-            except (QuorumlogError, KnownRecordId, IndexBehind, DamagedIndex, WouldBlock):
+            except (QuorumlogError, KnownRecordId, IndexBehind, WouldBlock):
                 pass  # `alone` knows what each of these means
             earlier |= names
         return passed

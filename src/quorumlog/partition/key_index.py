@@ -9,19 +9,17 @@ damaged. Its *store* on disk follows the committed batches in the background, an
 so that it can check an append without waiting for the store.
 
 ``control/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.
-An *entry* is one version of a key with its offset. A *page* is the records of one response, and
-``IndexPages`` caches recent ones for repeated reads. The index also covers the records that have
-moved to the bucket, so a rebuild downloads them.
+The index also covers the records that have moved to the bucket, so a rebuild downloads them.
 
-The event loop uses only memory and the page cache. Threads read the disk, for appends
-through :mod:`.key_lookups`, and for the records of a key through :mod:`.key_reads`.
+The rules are in ``log/key_index/``. The event loop runs them with memory and the page cache, and
+threads read the disk: for appends through :mod:`.key_lookups`, and for reads through
+:mod:`.key_reads`. After ``IndexBehind``, a caller awaits ``catch_up``, and repeats its call.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
 from typing import Final, TypeVar
 
 from quorumlog.errors import (
@@ -34,30 +32,26 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
+from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.files import new_index
-from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.reading import EncodedRecord, PageReader
+from quorumlog.log.key_index.index import IndexBehind, KeyIndex
+from quorumlog.log.key_index.recent import PreparedBatch, RecentKeys
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.log.key_index.store import Conversion, DamagedIndex, Entry, Found, KeyStore
-from quorumlog.log.key_index.truncation import Truncation
+from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
 from quorumlog.partition.key_pages import IndexPages, KeyPages
-from quorumlog.partition.key_reads import Queried, read_from_log, run_query
 from quorumlog.partition.uploaded import UploadedRecords, count_offsets
 from quorumlog.ports import Executor
 from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.readiness import KEY_INDEX, Backlog
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import WouldBlock, cached, peeking
+from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.scheduler import Work, defer, defer_if_long
+from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.runtime.tasks import start_task
-from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
+from quorumlog.types import ExpectedVersions, Offset
 
 _log = get_logger(__name__)
 
@@ -78,12 +72,6 @@ takes about 800 bytes there."""
 _MERGE_STEPS: Final = 8
 """Steps of maintenance after each step of a busy leader's store. Without them its runs pile up
 until a whole merge has to come first, and appends would wait for that."""
-
-_MAX_PEEKED: Final = 32
-"""More records than these are left to the node, which keeps their page for the next read."""
-
-_KEYS_PER_QUERY: Final = 32
-"""Few, because a key can be as large as a record."""
 
 _BUILD_RECORDS: Final = 20_000
 """If a store lacks more records than these when it is opened or cleared, it is being *built*. Calls
@@ -115,19 +103,18 @@ class PartitionKeyIndex:
     ) -> None:
         self.replica = replica
         self._executor = executor
-        self._uploaded = UploadedRecords(replica, reader)
-        self._index = new_index(replica.log, store, self._uploaded)
-        self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
-        self._pages = IndexPages(pages, self._index)
-        self.lookups = KeyLookups(replica, self._index, self._appends)
+        self.uploaded = UploadedRecords(replica, reader)
+        self._index = new_index(replica.log, store, self.uploaded)
+        self.recent = RecentKeys(replica.log, self._index, _MAX_GAP)
+        self.appends = KeyedAppends(self.recent)
+        self.pages = IndexPages(pages)
+        self.lookups = KeyLookups(replica, self.appends)
         self._stall = ""
         """Why the index has last failed to advance, or empty."""
         self._has_more_steps = False
         self._stepped = asyncio.Event()
         """Wakes the appends that wait for the store, all at once, so that none starves."""
-        self._is_closing = False
-        self._damage: DamagedIndex | None = None
-        """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
+        self.is_closing = False
         self._advancing: asyncio.Task[None] | None = None
         self._maintaining: asyncio.Task[None] | None = None
         self._build_index = 0
@@ -154,13 +141,14 @@ class PartitionKeyIndex:
         covered_index = self._index.covered_index
         return covered_index < self._build_index and covered_index < self.replica.applied_index
 
-    def _must_wait_for_build(self) -> bool:
+    @property
+    def must_wait_for_build(self) -> bool:
         """Whether calls may not use the log in place of the store. They may if the build cannot
         continue, as on a full disk."""
-        return not self._stall and self._is_building()
+        return self._build_index > 0 and not self._stall and self._is_building()
 
     async def close(self) -> None:
-        self._is_closing = True
+        self.is_closing = True
         self._index.stop()
         for task in (self._advancing, self._maintaining):
             if task is not None:
@@ -172,10 +160,9 @@ class PartitionKeyIndex:
         """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
 
         Only for the leader, which must append the batch before the next call, or not at all. Raises
-        what that method raises, except DamagedIndex, and also LookupNeeded and NotLeader. After
-        IndexBehind, the caller awaits :meth:`catch_up` and tries again.
+        what that method raises, and also LookupNeeded and NotLeader.
         """
-        if self._build_index and conditions is not None and self._must_wait_for_build():
+        if conditions is not None and self.must_wait_for_build:
             raise IndexBehind
         if self._holds_too_many() and not self.lookups.has_outcome:
             raise LookupNeeded(self._wait_for_store)
@@ -184,24 +171,18 @@ class PartitionKeyIndex:
         except (IndexBehind, Corrupt):
             if conditions is not None:
                 raise
-            return PreparedBatch(draft, (), ())
-        except DamagedIndex as error:
-            self._damage = error
-            self.advance()
-            if conditions is not None:
-                raise IndexBehind from error
             # An append without conditions does not have to wait for the rebuild.
             return PreparedBatch(draft, (), ())
-        if self._appends.held_records > _HELD_RECORDS and not self._stall:
+        if self.recent.held_records > _HELD_RECORDS and not self._stall:
             self.advance()
         return prepared
 
     def _holds_too_many(self) -> bool:
         """Whether appends have to wait for the store. Not if that could take long."""
-        if self._appends.held_records <= _MAX_HELD_RECORDS or not self.lookups.is_of_this_term:
+        if self.recent.held_records <= _MAX_HELD_RECORDS or not self.lookups.is_of_this_term:
             return False
         index, replica = self._index, self.replica
-        if self._stall or self._is_closing or self._is_building() or not replica.serving:
+        if self._stall or self.is_closing or self._is_building() or not replica.serving:
             return False
         uncommitted = replica.log.end_offset - replica.high_watermark.value
         is_behind = index.covered_index < replica.applied_index
@@ -216,24 +197,19 @@ class PartitionKeyIndex:
 
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
-        if self._advancing is None and (
-            self._damage is not None or self._index.covered_index < self.replica.applied_index
-        ):
+        index = self._index
+        is_due = index.is_damaged or index.covered_index < self.replica.applied_index
+        if is_due and self._advancing is None:
             self._advancing = start_task(self._advance())
 
     async def _advance(self) -> None:
         try:
-            if self._damage is not None:
-                try:
-                    await self._executor.run(partial(self._index.discard, self._damage))
-                finally:
-                    self._damage = None  # not earlier, or a read could find the store empty
+            if self._index.is_damaged:
+                await self._executor.run(self._index.discard_if_damaged)
                 self._note_build()
                 self.replica.readiness.state_discarded()
             if await self._add_uploaded():
                 await self._add_applied()
-        except DamagedIndex as error:
-            self._damage = error
         except QuorumlogError as error:
             # The next call tries again.
             self._stall = str(error)
@@ -246,7 +222,7 @@ class PartitionKeyIndex:
         """In steps, because the indexes of all partitions share one thread."""
         index, through = self._index, self.replica.applied_index
         is_step = True
-        step = partial(index.advance, through, self._appends.versions_of, is_step)
+        step = partial(index.advance, through, self.recent.versions_of, is_step)
         while True:
             covered_index, discards = index.covered_index, index.discards
             await self.replica.reads.retrying(partial(self._executor.run, step))
@@ -265,7 +241,7 @@ class PartitionKeyIndex:
     async def _maintain_between_steps(self) -> None:
         """A build merges only when it has to, because merging many runs at once is less work."""
         index, now_s = self._index, asyncio.get_running_loop().time
-        is_busy = self.replica.serving and self._appends.held_records > _HELD_RECORDS
+        is_busy = self.replica.serving and self.recent.held_records > _HELD_RECORDS
         is_built = index.successor is None and not self._is_building()
         steps = _MERGE_STEPS if is_busy and is_built else 0
         while (steps > 0 or index.is_crowded()) and index.needs_maintenance(now_s()):
@@ -301,8 +277,8 @@ class PartitionKeyIndex:
     def _needs_maintenance(self) -> bool:
         if self._has_more_steps:
             return False  # it is done between these steps
-        is_usable = self._damage is None and self._uploaded.is_known
-        return is_usable and self._index.needs_maintenance(asyncio.get_running_loop().time())
+        now_s = asyncio.get_running_loop().time()
+        return self.uploaded.is_known and self._index.needs_maintenance(now_s)
 
     async def _maintain(self) -> None:
         index, now_s = self._index, asyncio.get_running_loop().time
@@ -313,8 +289,6 @@ class PartitionKeyIndex:
                 else:
                     await self._maintain_once(now_s())
                 await defer(Work.MAINTENANCE)
-        except DamagedIndex as error:
-            self._damaged(error)
         except QuorumlogError as error:
             index.pause_maintenance(now_s(), error)
         finally:
@@ -334,15 +308,15 @@ class PartitionKeyIndex:
 
     async def _add_uploaded(self) -> bool:
         """Add the batches that only the bucket has. Returns whether those of the log can follow."""
-        while self._uploaded.is_known and not self._is_closing:
-            if not self.lacks_uploaded:
+        while self.uploaded.is_known and not self.is_closing:
+            if self._index.is_damaged or not self.lacks_uploaded:
                 return True
             await self._add_some_uploaded(self._index)
             self._stall = ""
         return False
 
     async def _add_some_uploaded(self, index: KeyIndex) -> None:
-        batches = await self._uploaded.batches_from(index.covered_index + 1)
+        batches = await self.uploaded.batches_from(index.covered_index + 1)
         await self._executor.run(partial(index.add_older, batches))
 
     async def catch_up(self, *, is_repeated: bool = False) -> None:
@@ -361,7 +335,7 @@ class PartitionKeyIndex:
             async with asyncio.timeout_at(
                 self._build_deadline_s if self._is_building() else deadline_s
             ):
-                while self._index.covered_index < wanted or self._damage is not None:
+                while self._index.covered_index < wanted or self._index.is_damaged:
                     covered = self._index.covered_index
                     self.advance()
                     if self._advancing is not None:
@@ -374,191 +348,41 @@ class PartitionKeyIndex:
                 f"{INDEX_IS_BUILT}: {self._index.covered_index} of {wanted} batches are done{stall}"
             ) from None
 
-    async def read(
-        self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
-    ) -> tuple[list[EncodedRecord], bool]:
-        """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
-        whether there may be more. It is as new as what is applied now. Raises as :meth:`catch_up`.
-        """
-        if reverse:
-            return await self._read(key, version, limit, reverse, min_offset)
-        return await self._pages.read(key, version, limit, min_offset, self._read)
-
-    def peek(
-        self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
-    ) -> tuple[list[EncodedRecord], bool]:
-        """As :meth:`read` at the leader, for any thread. It takes no lock and changes nothing, so
-        the node never depends on that thread.
-
-        Raises:
-            WouldBlock: the node has to read, for example from the disk or after a deletion.
-        """
-        replica = self.replica
-        # In this order: a deletion that has begun by now is then among the applied batches.
-        stamp = self._index.removal_stamp
-        committed = range(min_offset, replica.high_watermark.value)
-        applied = replica.applied_index
-        if self._is_closing or self._damage is not None or not self.lookups.is_current:
-            raise WouldBlock
-        older = [] if reverse else self._pages.first_records(key, version, limit, min_offset)
-        if older:
-            _, _, _, last_version = older[-1]
-            version, limit = last_version + 1, limit - len(older)
-
-        def read() -> tuple[Sequence[Entry], PageReader]:
-            most = min(limit, _MAX_PEEKED + 1)
-            found = self._appends.peek(key, version, most, committed, applied, reverse=reverse)
-            if len(found) > _MAX_PEEKED:
-                raise WouldBlock
-            page = PageReader(found)
-            while not page.read_some(replica.log.peek_records_at):
-                pass
-            return found, page
-
-        try:
-            entries, page = peeking(read)
-        except (DamagedIndex, StorageError) as error:
-            reraise_interruption(error)
-            raise WouldBlock from None
-        is_same = stamp == self._index.removal_stamp
-        if len(page.records) < len(entries) or not (is_same and replica.serving):
-            raise WouldBlock
-        return older + page.records, len(entries) == limit
-
-    async def read_together(self, reads: Sequence[KeyRead]) -> Mapping[int, RecordPage]:
-        """As :meth:`read` at the leader, for those of ``reads`` that are quick and succeed."""
-        from quorumlog.partition.read_groups import ReadGroup
-
-        if self._damage is not None or (self._build_index and self._must_wait_for_build()):
-            return {}
-        stamp = self._index.removal_stamp
-
-        def known_of(read: KeyRead) -> list[EncodedRecord]:
-            if read.reverse:
-                return []
-            return self._pages.first_records(
-                read.key, read.version, read.max_records, read.min_offset
-            )
-
-        try:
-            await self.lookups.follow()
-            group = cached(partial(ReadGroup, self.replica, self._appends, reads, known_of))
-        except (IndexBehind, DamagedIndex, WouldBlock):
-            return {}
-        pages = await group.pages()
-        is_same = stamp == self._index.removal_stamp
-        return pages if is_same and not self._is_closing else {}
-
     def follow_log(self) -> None:
-        """Let :meth:`peek` find the newest batches, if that is quick. Otherwise the next call by
-        key does this work, and gets its error."""
+        """Let a read in a program's thread find the newest batches, if that is quick. Otherwise the
+        next call by key does this work, and gets its error."""
         try:
             self.lookups.follow_at_once()
         except InvariantViolation:
             raise
-        except (WouldBlock, IndexBehind, DamagedIndex, QuorumlogError):
+        except (WouldBlock, IndexBehind, QuorumlogError):
             pass
 
-    async def _read(
-        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
-    ) -> tuple[list[EncodedRecord], bool]:
-        """As :meth:`read`, without the known pages."""
-        try:
-            while True:
-                entries, page = await self._entries(key, version, limit, reverse, min_offset)
-                if not entries:
-                    return [], False
-                deletions = self._index.deletions
-                page = page or await self.read_page(entries)
-                records, count = page.records, page.count
-                if len(records) < count and deletions != self._index.deletions:
-                    continue  # it may have some of the records of one deletion, and lack the others
-                has_more = count < len(entries) or count == limit
-                if records or not has_more:
-                    return records, has_more
-                # Compaction has removed all these records. An empty page would end the read.
-                version = entries[count - 1].version + (-1 if reverse else 1)
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
-        except QuorumlogError as error:
-            self._check_open(error)
-            raise
-
-    async def _entries(
-        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
-    ) -> Queried:
-        """The entries for :meth:`read`. If possible, the newest ones come from memory, because
-        :meth:`catch_up` needs a thread, which costs several reads."""
-        replica, index = self.replica, self._index
-        is_built = not (self._build_index and self._must_wait_for_build())
-        if is_built and self._damage is None and replica.serving:
-            before = index.deletions, index.discards
-            committed = range(min_offset, replica.high_watermark.value)
-            plan = partial(self._appends.query, key, version, limit, committed, reverse=reverse)
+    async def ask(self, query: Callable[[], T]) -> T:
+        """As :meth:`KeyIndex.ask`, when the index has everything that is applied now. Raises as
+        :meth:`catch_up`."""
+        ask = partial(self._index.ask, query, self.replica.applied_index)
+        while True:
             try:
-                await self.lookups.follow()
-                query = cached(plan)
-            except (IndexBehind, WouldBlock):
-                query = None
-            if query is not None:
-                queried = await run_query(replica, query)
-                if before == (index.deletions, index.discards):
-                    return queried
-        stored = partial(index.entries, key, version, limit, reverse=reverse, min_offset=min_offset)
-        return await self._query(stored), None
-
-    async def _query(self, query: Callable[[], T]) -> T:
-        """Ask the index when it has everything that is applied now. Raises as :meth:`catch_up`."""
-        try:
-            while True:
-                discards = self._index.discards
+                return await self.replica.read(ask)
+            except IndexBehind:
                 await self.catch_up()
-                result = await self.replica.read(query)
-                if discards == self._index.discards:
-                    return result
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
-        except QuorumlogError as error:
-            self._check_open(error)
-            raise
+            except QuorumlogError as error:
+                self.check_open(error)
+                raise
 
-    def _check_open(self, error: QuorumlogError) -> None:
+    def check_open(self, error: QuorumlogError) -> None:
         """Let the client try again if ``error`` may come from files that were closed meanwhile."""
-        if self._is_closing or self.replica.log.is_closed:
-            raise _closed() from error
+        if self.is_closing or self.replica.log.is_closed:
+            raise NotLeader("this node has closed the key index of the partition") from error
 
     def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``, for any thread. If the index fails, the caller has to scan."""
-        try:
-            if self._damage is None:
-                found = self._index.find(selectors, offsets, limit)
-                if not self._is_closing:
-                    return found
-        except DamagedIndex as error:
-            self._damage = error
-        except StorageError:
-            pass
+        with suppress(StorageError):
+            found = self._index.find(selectors, offsets, limit)
+            if not self.is_closing:
+                return found
         return Found(offsets, None)
-
-    async def read_page(self, entries: Sequence[Entry]) -> PageReader:
-        """The records of the first ``entries``, from either the log or the bucket."""
-        log = self.replica.log
-        while entries[0].offset >= log.start_offset:
-            start_offset = log.start_offset
-            if entries[-1].offset < start_offset:
-                entries = [entry for entry in entries if entry.offset >= start_offset]
-            try:
-                return await read_from_log(self.replica, entries)
-            except OffsetOutOfRange:
-                # If the start has moved, the records may be in the bucket now.
-                if log.start_offset == start_offset:
-                    raise
-        offsets = [entry.offset for entry in entries if entry.offset < log.start_offset]
-        batches = await self._uploaded.batches_at(offsets)
-        page = PageReader(list(takewhile(lambda entry: entry.offset in batches, entries)))
-        while not page.read_some(lambda _: batches):
-            await defer_if_long(Work.READ)
-        return page
 
     async def batch_at(self, offset: int) -> Batch:
         """The batch with the record at ``offset``, which need not be committed. Only for the
@@ -577,44 +401,9 @@ class PartitionKeyIndex:
             check_leads()
             if not isinstance(error, OffsetOutOfRange) or offset >= replica.log.start_offset:
                 raise
-            return await self._uploaded.batch_at(offset)
+            return await self.uploaded.batch_at(offset)
         check_leads()
         return batch
-
-    async def keys(
-        self, prefix: bytes, after: bytes | None, limit: int
-    ) -> tuple[Sequence[bytes], bytes | None]:
-        """A page of up to ``limit`` keys whose newest record has a value, and the key after which
-        to continue, if there may be more. Raises as :meth:`catch_up`."""
-        return await self._query(partial(self._present_keys, prefix, after, limit))
-
-    def _present_keys(
-        self, prefix: bytes, after: bytes | None, limit: int
-    ) -> tuple[Sequence[bytes], bytes | None]:
-        kept: list[bytes] = []
-        size_bytes = 0
-        for count, key in enumerate(self._keys(prefix, after), 1):
-            if self._index.is_present(key):
-                kept.append(key)
-            size_bytes += len(key)
-            if count == limit or size_bytes >= PAGE_BYTES:
-                return kept, key
-        return kept, None
-
-    def _keys(self, prefix: bytes, after: bytes | None) -> Iterator[bytes]:
-        while True:
-            found = self._index.keys(prefix, after, _KEYS_PER_QUERY)
-            yield from found
-            if len(found) < _KEYS_PER_QUERY:
-                return
-            after = found[-1]
-
-    async def truncation(self, key: bytes, before_version: int) -> Truncation | None:
-        """The command that deletes the records of ``key`` before a version, except its newest one.
-
-        None: there are no such records. Raises as :meth:`catch_up`.
-        """
-        return await self._query(partial(self._index.truncation, key, before_version))
 
     @property
     def covered_index(self) -> int:
@@ -628,9 +417,8 @@ class PartitionKeyIndex:
         cannot be written.
         """
         try:
-            self._index.forget_compacted(changed)
-        except DamagedIndex as error:
-            self._damage = error
+            self._index.ask(partial(self._index.forget_compacted, changed))
+        except IndexBehind as error:
             raise Stopped from error
         except StorageError as error:
             _log.warning("key_index_not_compacted", group=self.replica.group, error=str(error))
@@ -654,16 +442,9 @@ class PartitionKeyIndex:
 
     async def _run(self, function: Callable[[], T]) -> T:
         try:
-            return await self._executor.run(function)
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
-
-    def _damaged(self, error: DamagedIndex) -> NotLeader:
-        """Begin the rebuild, and return an error after which the client tries again."""
-        self._damage = error
-        self.advance()
-        return NotLeader("the key index of this partition is damaged, and is being rebuilt")
-
-
-def _closed() -> NotLeader:
-    return NotLeader("this node has closed the key index of the partition")
+            return await self._executor.run(partial(self._index.ask, function))
+        except IndexBehind as error:
+            self.advance()
+            raise NotLeader(
+                "the key index of this partition is damaged, and is being rebuilt"
+            ) from error

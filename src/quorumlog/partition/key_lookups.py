@@ -5,7 +5,7 @@ The loop does that if memory has all that it needs. Otherwise the append *claims
 record ids, and a thread checks it. Only appends with one of these wait, in the order of their
 claims. So the result still holds when the thread returns, whatever was appended meanwhile.
 
-Before any call by key, ``KeyedAppends`` has to *follow* the log to its end. After an election or a
+Before that, ``RecentKeys`` has to *follow* the log to its end. After an election or a
 large batch, a thread does that too, and all calls wait for it.
 """
 
@@ -17,8 +17,9 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.errors import InvariantViolation, NotLeader, StorageError
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend, PreparedBatch
-from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
+from quorumlog.log.key_index.index import IndexBehind
+from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work
@@ -52,13 +53,14 @@ class _LookedUp(NamedTuple):
 class KeyLookups:
     """Runs the calls of a leader's ``appends``."""
 
-    def __init__(self, replica: Replica, index: KeyIndex, appends: KeyedAppends) -> None:
+    def __init__(self, replica: Replica, appends: KeyedAppends) -> None:
         self._replica = replica
-        self._index = index
+        self._recent = appends.recent
+        self._index = appends.recent.index
         self._appends = appends
         self._term = 0
         self._following: asyncio.Task[None] | None = None
-        """While this runs, a thread changes ``appends``."""
+        """While this runs, a thread changes the recent keys."""
         self._claims: dict[asyncio.Event, Set[bytes]] = {}
         """The end of each claim, with its keys and ids, oldest first. A waiting call has one."""
         self._looked_up: _LookedUp | None = None
@@ -66,12 +68,12 @@ class KeyLookups:
 
     @property
     def is_current(self) -> bool:
-        """Whether ``appends`` is of this term, and no thread changes it. Any thread may ask."""
+        """Whether the recent keys are of this term, and no thread changes them. For any thread."""
         return self.is_of_this_term and self._following is None
 
     @property
     def is_of_this_term(self) -> bool:
-        """If not, the next call by key empties ``appends``."""
+        """If not, the next call by key drops the recent keys."""
         return self._term == self._replica.core.term
 
     @property
@@ -96,12 +98,12 @@ class KeyLookups:
         ):
             if isinstance(known.outcome, Exception):
                 raise known.outcome
-            return self._appends.expect(known.outcome)
+            return self._recent.expect(known.outcome)
         append = None
         if fits_loop(draft, conditions):
             append = ParsedAppend(draft, conditions)
             try:
-                return self._appends.expect(self.check_at_once(append))
+                return self._recent.expect(self.check_at_once(append))
             except WouldBlock:
                 pass
         raise LookupNeeded(partial(self._look_up, draft, conditions, append))
@@ -111,13 +113,8 @@ class KeyLookups:
         IndexBehind."""
         if self._claims and self._claims_on(append.names()):
             raise WouldBlock
-        discards = self._index.discards
         self.follow_at_once()
-        try:
-            return cached(partial(self._appends.check, append))
-        finally:
-            if discards != self._index.discards:
-                raise WouldBlock  # neither a result nor a refusal counts
+        return cached(partial(self._appends.check, append))
 
     @asynccontextmanager
     async def claim(self, names: Set[bytes]) -> AsyncIterator[None]:
@@ -136,24 +133,24 @@ class KeyLookups:
             ended.set()
 
     def follow_at_once(self) -> None:
-        """As :meth:`KeyedAppends.follow`, or raise WouldBlock."""
+        """As :meth:`RecentKeys.follow`, or raise WouldBlock."""
         if self._following is not None:
             raise WouldBlock
         term = self._replica.core.term
         if term != self._term:
             # Another node led in the meantime. The log may have other batches at its end.
-            self._appends.reset()
+            self._recent.reset()
             self._term = term
-        if not self._appends.has_followed:
-            if self._appends.backlog() > _LOOP_RECORDS:
+        if not self._recent.has_followed:
+            if self._recent.backlog() > _LOOP_RECORDS:
                 raise WouldBlock
             try:
-                cached(self._appends.follow)
+                cached(self._recent.follow)
             except StorageError:
                 raise WouldBlock from None  # a thread can wait for the repair of a corrupt batch
 
     async def follow(self) -> None:
-        """As :meth:`KeyedAppends.follow`, which holds until the next ``await``. Also raises
+        """As :meth:`RecentKeys.follow`, which holds until the next ``await``. Also raises
         NotLeader."""
         while True:
             self._check_serves()
@@ -174,14 +171,14 @@ class KeyLookups:
         before = self._log_state()
         try:
             # In a class of its own, or the partition would wait behind the lookups of this client.
-            await self._replica.reads.in_thread(self._appends.follow, Work.CATCH_UP)
+            await self._replica.reads.in_thread(self._recent.follow, Work.CATCH_UP)
         except Exception:
             if self._log_state() == before:
                 raise
         finally:
             self._following = None
         if self._log_state() != before:
-            self._appends.reset()
+            self._recent.reset()
 
     async def _look_up(
         self, draft: Draft, conditions: ExpectedVersions | None, parsed: ParsedAppend | None
@@ -203,15 +200,12 @@ class KeyLookups:
         asyncio.get_running_loop().call_soon(self._forget_lookup)
 
     async def _check_claimed(self, append: ParsedAppend) -> PreparedBatch | Exception:
-        index, appends = self._index, self._appends
-        check = partial(appends.check, append)
+        index, check = self._index, partial(self._appends.check, append)
         reads = self._replica.reads
         run = reads.run if fits_loop(append.draft, append.conditions) else reads.in_thread
         while True:
-            discards = index.discards
             await self.follow()
-            before = self._term, discards, appends.resets
-            start_offset = index.start_offset
+            term, start_offset = self._term, index.start_offset
             outcome: PreparedBatch | Exception
             try:
                 # Not as a read, or it would wait behind the replays of this client.
@@ -223,8 +217,8 @@ class KeyLookups:
             self._check_serves()
             # Retention voids only a check that it concerns, or a long one could starve.
             is_expired = append.relies_on(range(start_offset, index.start_offset))
-            after = self._replica.core.term, index.discards, appends.resets
-            if before == after and not is_expired:
+            is_void = is_expired or isinstance(outcome, IndexBehind)
+            if term == self._replica.core.term and not is_void:
                 return outcome
 
     def _claims_on(self, names: Set[bytes]) -> list[asyncio.Event]:

@@ -5,17 +5,17 @@ records is usually a batch of its own. With the result of the last read, the nod
 parse only the records after it.
 
 The result of one read of a key is a *page*. :class:`KeyPages` limits the memory of all pages of a
-node. A partition uses them through :class:`IndexPages`, which decides whether a page is valid.
+node. A partition uses them through :class:`IndexPages`, and ``PageRead`` decides whether one is
+still valid.
 """
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Hashable
+from typing import Final, NamedTuple
 
-from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.key_index.page_read import EarlierPage
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 
 MAX_BYTES: Final = 4 * 1024 * 1024
 """Of all pages of a node. Beyond it, those that were stored first are dropped."""
@@ -28,37 +28,14 @@ directories open, and deleted records do not stay in memory."""
 _OVERHEAD_BYTES: Final = 200
 """What Python needs for a record or a key, in addition to its bytes."""
 
-_Read = Callable[[bytes, int, int, bool, int], Awaitable[tuple[list[EncodedRecord], bool]]]
-"""Takes ``key``, ``version``, ``limit``, ``reverse`` and ``min_offset``. Returns the records, and
-whether there may be more."""
 
-
-@dataclass(slots=True)
-class KnownPage:
-    """All records that a read of a key has found, oldest first.
-
-    Attributes:
-        start: the version and the lowest offset at which the read began.
-        deleted: a value that changes whenever the key index deletes records, taken before the
-            read. While it stays the same, another read from ``start`` begins with the same
-            records.
-        size_bytes: the memory that the page takes.
-    """
+class KnownPage(NamedTuple):
+    """``start`` is the version and the lowest offset at which the read of ``page`` began.
+    ``size_bytes`` is the memory that it takes."""
 
     start: Hashable
-    deleted: Hashable
-    records: list[EncodedRecord]
+    page: EarlierPage
     size_bytes: int
-
-    @staticmethod
-    def empty(key: bytes, start: Hashable, deleted: Hashable) -> "KnownPage":
-        return KnownPage(start, deleted, [], len(key) + 2 * _OVERHEAD_BYTES)
-
-    def extended(self, newer: list[EncodedRecord]) -> "KnownPage":
-        size_bytes = self.size_bytes
-        for encoded, _, _, _ in newer:
-            size_bytes += len(encoded) + _OVERHEAD_BYTES
-        return KnownPage(self.start, self.deleted, self.records + newer, size_bytes)
 
 
 class KeyPages:
@@ -95,53 +72,32 @@ class KeyPages:
 
 
 class IndexPages:
-    """The pages of one key index. None of them outlives a deletion that the index has applied."""
+    """The pages of one key index."""
 
-    def __init__(self, pages: KeyPages, index: KeyIndex) -> None:
+    def __init__(self, pages: KeyPages) -> None:
         self._pages = pages
-        self._index = index
         self._owner = object()
-        """Not the index itself, because its pages stay in the cache after it is closed."""
+        """Not this object, so that the cache keeps nothing of a closed index but its records."""
 
-    def first_records(
-        self, key: bytes, version: int, limit: int, min_offset: int
-    ) -> list[EncodedRecord]:
-        """The known records with which this read begins, fewer than ``limit``. For any thread."""
-        page = self._valid_page(key, (version, min_offset), limit)
-        return [] if page is None else page.records
-
-    async def read(
-        self, key: bytes, version: int, limit: int, min_offset: int, from_log: _Read
-    ) -> tuple[list[EncodedRecord], bool]:
-        """Read forwards, with ``from_log`` for the records that are not known, and keep them."""
-        start = (version, min_offset)
-        page = self._valid_page(key, start, limit)
-        if page is not None:
-            _, _, _, last_version = page.records[-1]
-            rest = limit - len(page.records)
-            newer, has_more = await from_log(key, last_version + 1, rest, False, min_offset)
-            # That read may have waited for the index to apply a deletion.
-            if page.deleted == self._index.removal_stamp:
-                return self._extend(key, page, newer, has_more), has_more
-        page = KnownPage.empty(key, start, self._index.removal_stamp)
-        records, has_more = await from_log(key, version, limit, False, min_offset)
-        return self._extend(key, page, records, has_more), has_more
-
-    def _valid_page(self, key: bytes, start: tuple[int, int], limit: int) -> KnownPage | None:
-        page = self._pages.get((self._owner, key))
-        if page is None or page.start != start or len(page.records) >= limit:
+    def earlier(self, read: KeyRead) -> EarlierPage | None:
+        """The last result of the same read. For any thread."""
+        known = None if read.reverse else self._pages.get((self._owner, read.key))
+        if known is None or known.start != (read.version, read.min_offset):
             return None
-        return page if page.deleted == self._index.removal_stamp else None
+        return known.page
 
-    def _extend(
-        self, key: bytes, page: KnownPage, newer: list[EncodedRecord], has_more: bool
-    ) -> list[EncodedRecord]:
-        """Return the records of ``page`` and ``newer``, and keep them for the next read."""
-        if not newer:
-            return page.records
-        page = page.extended(newer)
+    def keep(self, read: KeyRead, page: RecordPage, stamp: Hashable) -> None:
+        """Keep ``page``, if it is worth that. ``stamp`` is that of its ``PageRead``."""
+        records = page.records
         # A single record may be a tombstone. When compaction removes it, the versions of its key
         # begin again, and the index counts that deletion only a moment later.
-        if not has_more and len(page.records) > 1:
-            self._pages.put((self._owner, key), page)
-        return page.records
+        if read.reverse or page.has_more or len(records) < 2:
+            return
+        name, start = (self._owner, read.key), (read.version, read.min_offset)
+        known = self._pages.get(name)
+        count, size_bytes = 0, len(read.key) + 2 * _OVERHEAD_BYTES
+        if known is not None and (known.start, known.page.stamp) == (start, stamp):
+            count, size_bytes = len(known.page.records), known.size_bytes
+        if count < len(records):
+            size_bytes += sum([len(each) + _OVERHEAD_BYTES for each, _, _, _ in records[count:]])
+            self._pages.put(name, KnownPage(start, EarlierPage(records, stamp), size_bytes))

@@ -1,100 +1,158 @@
-"""Reads the records of one key from the local log, without blocking the event loop.
+"""Runs a leader's reads by key (``log/key_index/page_read.py``) without blocking the event loop.
 
 The events of a stream are usually scattered. Those in the page cache are read in the loop, in
 steps. At the first one that needs the disk, several threads read the next ones together. Where the
-kernel does not tell what it has cached, one thread reads the whole page. An *entry* is one version
-of the key with the offset of its record.
+kernel does not tell what it has cached, one thread runs the whole read.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from math import ceil
 from typing import Final
 
-from quorumlog.errors import OffsetOutOfRange, StorageError
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import Batch
+from quorumlog.log.key_index.index import IndexBehind
+from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead
+from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
-from quorumlog.log.key_index.store import Entry
+from quorumlog.log.key_index.recent import Committed
 from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, cached
+from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, cached, without_locks
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
 from quorumlog.runtime.tasks import together
+from quorumlog.signal_handlers import reraise_interruption
 
-_URGENT_ENTRIES: Final = 32
-"""Even the first step of a longer read waits for its turn. Those that a shared call has omitted
-arrive together."""
 _THREADS: Final = 4
 _ENTRIES_PER_THREAD: Final = 16
 _BYTES_PER_THREAD: Final = 512 * 1024
 """A thread reads no further record or batch at this size."""
 
-Queried = tuple[Sequence[Entry], PageReader | None]
-"""The result of a query of the key index, and its complete page if that was read with it."""
+
+def committed_of(replica: Replica) -> Committed:
+    """For any thread. The offset comes first, so that no batch before it is after the index."""
+    end_offset = replica.high_watermark.value
+    return Committed(replica.applied_index, end_offset)
 
 
-async def run_query(replica: Replica, query: Callable[[], Sequence[Entry]]) -> Queried:
-    """Ask the key index, in a thread if necessary. Raises as ``query`` and
-    :func:`read_from_log`."""
+async def follow(index: PartitionKeyIndex, committed: Committed) -> None:
+    """Let the recent keys have what the index lacks of ``committed``. Raises IndexBehind and
+    NotLeader."""
+    if index.covered_index < committed.last_index:
+        if index.must_wait_for_build:
+            raise IndexBehind
+        await index.lookups.follow()
+
+
+async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
+    """A page that is as new as what is applied now. Raises as ``catch_up`` and
+    :func:`read_records`."""
+    committed = committed_of(index.replica)
+    reading = PageRead(index.recent, committed, read, index.pages.earlier(read))
+    page = None
+    while page is None:
+        try:
+            await follow(index, committed)
+            page = await _attempt(index, reading)
+        except IndexBehind:
+            await index.catch_up()
+        except OffsetOutOfRange as error:
+            if error.offset >= error.start:
+                index.check_open(error)
+                raise
+            # The records were deleted in the meantime, unless a repair has left a hole.
+            reading.skip_to(error.start)
+        except QuorumlogError as error:
+            index.check_open(error)
+            raise
+    index.pages.keep(read, page, reading.stamp)
+    return page
+
+
+async def _attempt(index: PartitionKeyIndex, reading: PageRead) -> RecordPage | None:
+    replica = index.replica
     try:
-        return cached(query), None
-    except CacheUnknown:
-        return await replica.reads.in_thread(partial(_query_and_read, replica.log, query))
-    except WouldBlock:
-        return await replica.reads.in_thread(query), None
+        reader = cached(reading.query)
+    except WouldBlock as cause:
+        if isinstance(cause, CacheUnknown):
+            with suppress(OffsetOutOfRange):  # some records are in the bucket
+                return await replica.reads.in_thread(partial(reading.run, replica.log.records_at))
+        reader = await replica.reads.in_thread(reading.query)
+    await read_records(index, reader)
+    return reading.finish(reader)
 
 
-def _query_and_read(log: ReadableLog, query: Callable[[], Sequence[Entry]]) -> Queried:
-    entries = query()
-    try:
-        return entries, _completed(log, PageReader(entries))
-    except OffsetOutOfRange:
-        return entries, None  # some records may be in the bucket
-
-
-async def read_from_log(replica: Replica, entries: Sequence[Entry]) -> PageReader:
-    """A complete page with the first ``entries``, which are committed.
+def read_page_now(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
+    """As :func:`read_page`, in a thread of the program that runs this node. It takes no lock, so
+    the node never depends on that thread. A long read is left to the node, which keeps its page.
 
     Raises:
-        OffsetOutOfRange: the start of the log has passed one of them meanwhile.
-        Corrupt, Unavailable, StorageError, LogFenced, Closed
+        WouldBlock: the node has to read, for example from the disk or after a deletion.
     """
-    page = PageReader(entries)
+    replica, recent = index.replica, index.recent
+    committed = committed_of(replica)
+    has_keys = index.lookups.is_current or index.covered_index >= committed.last_index
+    # The store that a conversion replaces takes locks.
+    if index.is_closing or not has_keys or recent.index.successor is not None:
+        raise WouldBlock
+    reading = PageRead(recent, committed, read, index.pages.earlier(read), is_short=True)
+    try:
+        page = without_locks(partial(reading.run, partial(replica.log.records_at, may_lock=False)))
+    except (IndexBehind, LongRead, StorageError) as error:
+        reraise_interruption(error)
+        raise WouldBlock from None
+    if not replica.serving:
+        raise WouldBlock
+    return page
+
+
+async def read_records(index: PartitionKeyIndex, page: PageReader) -> None:
+    """Fill ``page``, whose entries are committed. Only its first records can come from the bucket,
+    so it may end before a later one that is there.
+
+    Raises:
+        OffsetOutOfRange: one of them was deleted meanwhile.
+        Corrupt, Unavailable, StorageError, LogFenced, Closed, and as ``UploadedRecords``
+    """
+    replica, log = index.replica, index.replica.log
     loaded: Stored = {}
     per_thread = _ENTRIES_PER_THREAD
 
     def find(offsets: Sequence[int]) -> Stored:
-        return loaded if offsets[0] in loaded else replica.log.records_at(offsets)
+        return loaded if offsets[0] in loaded else log.records_at(offsets)
 
-    if len(entries) > _URGENT_ENTRIES:
+    if len(page.unread_offsets) > SHORT_RECORDS:
+        # Even the first step waits for its turn: those that a shared call omits arrive together.
         await defer(Work.READ)
-    while True:
+    while not page.is_complete:
         try:
-            if cached(partial(page.read_some, find)):
-                return page
-        except CacheUnknown:
-            return await replica.reads.in_thread(partial(_completed, replica.log, page))
-        except (WouldBlock, StorageError):
-            pass  # a thread reads it, and waits for the repair of a corrupt batch
-        else:
-            await defer_if_long(Work.READ)
-            continue
-        loaded = await _load(replica, entries[page.count : page.count + _THREADS * per_thread])
-        largest_bytes = max(1, *map(_size_of, loaded.values()))
-        per_thread = min(ceil(_BYTES_PER_THREAD / largest_bytes), _ENTRIES_PER_THREAD)
-        await defer(Work.READ)
+            try:
+                if not cached(partial(page.read_some, find)):
+                    await defer_if_long(Work.READ)
+            except CacheUnknown:
+                await replica.reads.in_thread(partial(page.read_all, find))
+            except (WouldBlock, StorageError):
+                # A thread reads them, and waits for the repair of a corrupt batch.
+                first, *more = page.unread_offsets[: _THREADS * per_thread]
+                loaded = await _load(replica, [first, *filter(log.start_offset.__le__, more)])
+                largest_bytes = max(1, *map(_size_of, loaded.values()))
+                per_thread = min(ceil(_BYTES_PER_THREAD / largest_bytes), _ENTRIES_PER_THREAD)
+                await defer(Work.READ)
+        except OffsetOutOfRange as error:
+            if error.offset >= log.start_offset:
+                raise
+            if page.count:
+                return
+            uploaded = [offset for offset in page.unread_offsets if offset < log.start_offset]
+            if page.unread_offsets[0] in uploaded:
+                loaded = await index.uploaded.batches_at(uploaded)
 
 
-def _completed(log: ReadableLog, page: PageReader) -> PageReader:
-    """Read the rest of ``page``. Blocks, and raises as :func:`read_from_log`."""
-    while not page.read_some(log.records_at):
-        pass
-    return page
-
-
-async def _load(replica: Replica, entries: Sequence[Entry]) -> Stored:
-    """What the log has for the first entry and for most others."""
-    offsets = [entry.offset for entry in entries]
+async def _load(replica: Replica, offsets: Sequence[int]) -> Stored:
+    """What the log has for the first offset and for most others."""
     # Consecutive records share their batch or their disk block, which one thread reads once.
     are_consecutive = abs(offsets[-1] - offsets[0]) < len(offsets)
     count = len(offsets) if are_consecutive else ceil(len(offsets) / _THREADS)

@@ -6,71 +6,48 @@ cannot tell what its page cache has, one thread reads them all.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.key_index.index import IndexBehind
+from quorumlog.log.key_index.page_read import LongRead, PageRead
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.reading import EncodedRecord, PageReader
-from quorumlog.log.key_index.store import DamagedIndex, Entry
-from quorumlog.replication.replica import Replica
+from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.key_reads import committed_of, follow
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
-_MAX_RECORDS: Final = 32
 _MAX_READ_BYTES: Final = 128 * 1024
 _MAX_STEPS: Final = 16
-"""A read that exceeds one of these is omitted. Records of a known page count only with their bytes.
-Large compressed batches take a step each."""
+"""A read that exceeds one of these is omitted. Large compressed batches take a step each."""
 _MAX_RESPONSE_BYTES: Final = 1024 * 1024
 """At this size, the remaining reads are omitted."""
 _THREAD_WAIT_S: Final = 0.02
 """The reads that the thread has not finished by then are omitted. Alone, they overlap."""
 
 
-class _Query(NamedTuple):
-    number: int
-    entries: Callable[[], Sequence[Entry]]
-    limit: int
-    known: list[EncodedRecord]
-
-
 class ReadGroup:
-    """The reads of one message, at the leader. Its constructor raises as ``KeyedAppends.query``,
-    and its result is right under the same condition."""
+    """The reads of one message, at the leader."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        appends: KeyedAppends,
-        reads: Sequence[KeyRead],
-        known_of: Callable[[KeyRead], list[EncodedRecord]],
-    ) -> None:
-        """``known_of`` returns the first records of a read, if an earlier one has found them."""
-        self._replica = replica
-        self._queries: list[_Query] = []
-        self._cold: list[_Query] = []
+    def __init__(self, index: PartitionKeyIndex, reads: Sequence[KeyRead]) -> None:
+        self._index = index
+        self._reads = reads
+        self._committed = committed_of(index.replica)
+        self._cold: list[int] = []
         self._pages: dict[int, RecordPage] = {}
         self._size_bytes = 0
         self._has_ended = False
-        end_offset = replica.high_watermark.value
-        for number, read in enumerate(reads):
-            known, version = known_of(read), read.version
-            if known:
-                _, _, _, last_version = known[-1]
-                version = last_version + 1
-            limit = min(read.max_records - len(known), _MAX_RECORDS + 1)
-            committed = range(read.min_offset, end_offset)
-            entries = appends.query(read.key, version, limit, committed, reverse=read.reverse)
-            if entries is not None:
-                self._queries.append(_Query(number, entries, limit, known))
 
-    async def pages(self) -> dict[int, RecordPage]:
+    async def pages(self) -> Mapping[int, RecordPage]:
         """The page of each read that is not omitted, by its number."""
-        step = partial(next, self._steps(self._queries), False)
+        try:
+            await follow(self._index, self._committed)
+        except IndexBehind:
+            return {}
+        step = partial(next, self._steps(range(len(self._reads))), False)
         while cached(step):
             await defer_if_long(Work.READ)
         if self._pages or not self._cold:
@@ -78,7 +55,7 @@ class ReadGroup:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_THREAD_WAIT_S):
-                    await self._replica.reads.in_thread(self._read_cold)
+                    await self._index.replica.reads.in_thread(self._read_cold)
         finally:
             self._has_ended = True
         return self._pages.copy()  # the thread may still add one
@@ -88,34 +65,35 @@ class ReadGroup:
         while not self._has_ended and next(steps, False):
             pass
 
-    def _steps(self, queries: Sequence[_Query]) -> Iterator[bool]:
+    def _steps(self, numbers: Sequence[int]) -> Iterator[bool]:
         """Yield True after each step."""
-        for query in queries:
+        for number in numbers:
             try:
-                yield from self._read(query)
+                yield from self._read(number)
             except WouldBlock:
-                self._cold.append(query)
+                self._cold.append(number)
             except InvariantViolation:
                 raise
-            except (QuorumlogError, DamagedIndex):
-                pass  # alone, it gets this error, or finds its records in the bucket
+            except (QuorumlogError, IndexBehind, LongRead):
+                pass  # alone, it waits, gets this error, or finds its records in the bucket
             if self._size_bytes >= _MAX_RESPONSE_BYTES:
                 return
             yield True
 
-    def _read(self, query: _Query) -> Iterator[bool]:
-        entries = query.entries()
-        if len(entries) > _MAX_RECORDS:
-            return
-        page = PageReader(entries)
+    def _read(self, number: int) -> Iterator[bool]:
+        index, read = self._index, self._reads[number]
+        earlier = index.pages.earlier(read)
+        reading = PageRead(index.recent, self._committed, read, earlier, is_short=True)
+        reader = reading.query()
         for _ in range(_MAX_STEPS):
-            is_complete = page.read_some(self._replica.log.records_at)
-            records = query.known + page.records
-            size_bytes = sum([len(encoded) for encoded, _, _, _ in records])
-            if is_complete or size_bytes > _MAX_READ_BYTES:
+            if reader.read_some(index.replica.log.records_at):
                 break
+            if reader.size_bytes > _MAX_READ_BYTES:
+                return
             yield True
-        # Records are also missing if compaction has just removed them.
-        if len(page.records) == len(entries) and size_bytes <= _MAX_READ_BYTES:
-            self._pages[query.number] = RecordPage(records, len(entries) == query.limit)
-            self._size_bytes += size_bytes
+        page = reading.finish(reader) if reader.is_complete else None
+        if page is not None:
+            size_bytes = sum([len(encoded) for encoded, _, _, _ in page.records])
+            if size_bytes <= _MAX_READ_BYTES:
+                self._pages[number] = page
+                self._size_bytes += size_bytes

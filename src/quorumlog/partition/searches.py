@@ -15,9 +15,10 @@ from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.format.records import encode_versions
-from quorumlog.log.key_index.reading import EncodedRecord
+from quorumlog.log.key_index.reading import EncodedRecord, PageReader
 from quorumlog.log.key_index.search import LOCAL_COST, Hits, Search, plan
 from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.key_reads import read_records
 from quorumlog.partition.scans import Scans
 from quorumlog.partition.uploaded import start_of
 from quorumlog.runtime.scheduler import Work, defer_if_long
@@ -84,7 +85,8 @@ async def _read(index: PartitionKeyIndex, hits: Hits) -> Searched:
     deadline_s = now_s() + _STEP_S
     batches: list[bytes] = []
     while entries := hits.next_entries():
-        page = await index.read_page(entries)
+        page = PageReader(entries)
+        await read_records(index, page)
         hits.add(page.records, page.count)
         batches += map(_batch_of, hits.records[len(batches) :])
         await defer_if_long(Work.READ)

@@ -33,7 +33,7 @@ class CacheUnknown(WouldBlock):
 
 class _Thread(threading.local):
     may_block = True
-    is_peeking = False
+    avoids_locks = False
 
 
 _thread: Final = _Thread()
@@ -53,19 +53,19 @@ def may_block() -> bool:
     return _thread.may_block
 
 
-def peeking(read: Callable[[], T]) -> T:
+def without_locks(read: Callable[[], T]) -> T:
     """As :func:`cached`, for a program's thread that reads the files of an exclusive directory, and
     must take none of their locks. Other disks ignore this mode, so a signal handler can use them.
     """
-    before, _thread.is_peeking = _thread.is_peeking, True
+    before, _thread.avoids_locks = _thread.avoids_locks, True
     try:
         return read()
     finally:
-        _thread.is_peeking = before
+        _thread.avoids_locks = before
 
 
-def is_peeking() -> bool:
-    return _thread.is_peeking
+def avoids_locks() -> bool:
+    return _thread.avoids_locks
 
 
 def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> bytes:

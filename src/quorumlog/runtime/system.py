@@ -103,7 +103,7 @@ class SystemFile:
             got += len(data)
         return b"".join(parts)
 
-    def peek_at(self, byte_position: int, size_bytes: int) -> bytes:
+    def read_unless_cold(self, byte_position: int, size_bytes: int) -> bytes:
         """As ``read_at``, but raise WouldBlock if the page cache is known to lack the bytes."""
         try:
             return read_page_cache(self._descriptor, byte_position, size_bytes)

@@ -14,7 +14,7 @@ from quorumlog.local.in_process import exclusive_files
 from quorumlog.local.in_process.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
 from quorumlog.log.key_index.store import NOTHING_COVERED
 from quorumlog.runtime import system
-from quorumlog.runtime.cached_reads import WouldBlock, peeking
+from quorumlog.runtime.cached_reads import WouldBlock, without_locks
 from quorumlog.runtime.system import SystemFile
 
 
@@ -41,7 +41,7 @@ def test_files_beyond_the_budget_are_closed_and_opened_again(disk):
     assert sum(file.system_file is not None for file in files) == 4
 
 
-def test_a_peek_does_not_return_the_bytes_of_a_file_that_has_got_its_descriptor(disk):
+def test_a_read_without_locks_does_not_return_the_bytes_of_a_file_that_has_got_its_descriptor(disk):
     file, read = file_with(disk, "one", b"one"), system.read_page_cache
 
     def replace_and_read(*arguments):
@@ -49,9 +49,9 @@ def test_a_peek_does_not_return_the_bytes_of_a_file_that_has_got_its_descriptor(
         file_with(disk, "two", b"two")
         return read(*arguments)
 
-    assert peeking(lambda: file.read_at(0, 3)) == b"one"
+    assert without_locks(lambda: file.read_at(0, 3)) == b"one"
     with patch.object(system, "read_page_cache", replace_and_read), pytest.raises(WouldBlock):
-        peeking(lambda: file.read_at(0, 3))
+        without_locks(lambda: file.read_at(0, 3))
 
 
 def test_a_file_keeps_its_contents_when_its_name_changes_or_ends(disk):

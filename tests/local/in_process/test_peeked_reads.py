@@ -16,8 +16,9 @@ from quorumlog.errors import DirectoryChanged, HistoryLost, UnknownTopic
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.in_process import exclusive_files
 from quorumlog.local.in_process.node_thread import node_thread
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.key_index.reading import PageReader
-from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.key_reads import read_page_now
 from quorumlog.partition.leader import LedPartition
 from quorumlog.runtime import cached_reads
 from support.direct_calls import counted, interrupted_at, once
@@ -75,7 +76,7 @@ def during_next_read(monkeypatch, action):
     read_some = PageReader.read_some
 
     def act_and_read(page, find):
-        assert find.__name__ == "peek_records_at"
+        assert find.keywords == {"may_lock": False}
         action()
         return read_some(page, find)
 
@@ -88,7 +89,7 @@ def handled_at(place, handler):
     places, called, frames = count(), [], []
 
     def profile(frame, event, argument):
-        if frame.f_code is PartitionKeyIndex.peek.__code__ and event in ("call", "return"):
+        if frame.f_code is read_page_now.__code__ and event in ("call", "return"):
             frames[:] = [frame] if event == "call" else []
         if frames and event in ("call", "c_return") and next(places) == place:
             called.append(handler())
@@ -148,7 +149,7 @@ def test_an_event_is_not_seen_before_its_commit(client, store, node, monkeypatch
     def append_and_peek(led, draft):
         outcome = append(led, draft)
         index.follow_log()
-        seen.extend(index.peek(b"s", 0, 10, reverse=False, min_offset=0)[0])
+        seen.extend(read_page_now(index, KeyRead(b"s")).records)
         return outcome
 
     client._background.run(index.catch_up())

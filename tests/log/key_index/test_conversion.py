@@ -42,6 +42,7 @@ def fill(log):
 
 
 def versions(log, key=b"0"):
+    list(log.list_keys())  # which lets the index catch up
     return [record.version for record in log.read_key(key)]
 
 

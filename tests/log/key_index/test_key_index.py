@@ -38,6 +38,7 @@ from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
 from support.key_indexes import entries_in, opened
+from support.waiting import wait_for
 
 ID = "quorumlog-id"
 
@@ -495,7 +496,7 @@ def test_appends_advance_an_index_whose_thread_is_behind(monkeypatch: pytest.Mon
     held = []
     for number in range(50):
         assert log.append_keyed([(b"a", b"x")]).versions == (number,)
-        held.append(log.commits.keyed.held_records)
+        held.append(log.commits.keyed.recent.held_records)
     assert max(held) == 11
     log.close()
 
@@ -683,16 +684,47 @@ def test_an_append_is_recognized_as_long_as_a_record_with_an_id_is_left(tmp_path
         assert log.append_keyed(records[:1]) == (3, (2,), False)
 
 
-def test_the_index_frees_the_space_of_deleted_records(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("quorumlog.log.key_index.index._MANY_RECORDS", 10)
+@pytest.mark.parametrize("by", ["housekeep", "opening", "thread"])
+def test_expired_keys_leave_the_files_of_the_index(by, tmp_path, monkeypatch) -> None:
+    def has_expired_key() -> bool:
+        with suppress(FileNotFoundError):
+            return any(b"expired" in run.read_bytes() for run in tmp_path.glob("*.run"))
+        return True
+
     with quorumlog.open(tmp_path, key_index=True) as log:
-        log.append_keyed([(b"%d" % number, b"") for number in range(100)])
-        log.delete_before(90)
-        log.append_keyed([(b"new", b"")])
-        assert len(list(log.list_keys())) == 11
-    assert entries_in(tmp_path) == 11
+        log.append_keyed([(b"expired", b"")])
+        # A flush rewrites a small index. A larger one needs a purge.
+        others = range(1 if by == "opening" else 3000)
+        log.append_keyed([(b"%032d" % number, b"") for number in others])
+        count = len(list(log.list_keys()))
+    assert has_expired_key()
+    monkeypatch.setattr("quorumlog.embedded.keyed._IDLE_S", 0.01)
+    monkeypatch.setattr("quorumlog.embedded.keyed._ADVANCE_S", 0.01 if by == "thread" else 3600)
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        log.delete_before(1)
+        if by == "housekeep":
+            log.housekeep()
+        elif by == "thread":
+            wait_for("the purge", lambda: not has_expired_key())
+    if by == "opening":
+        quorumlog.open(tmp_path, key_index=True).close()
+    assert not has_expired_key()
+    assert entries_in(tmp_path) == count - 1
+
+
+def test_an_index_is_not_used_for_a_copy_of_its_log_that_begins_earlier(tmp_path) -> None:
+    ours, copy = tmp_path / "ours", tmp_path / "copy"
+    with quorumlog.open(ours, key_index=True) as log:
+        log.append_keyed([(b"a", b"1"), (b"b", b"2")])
+        assert list(log.list_keys())
+    shutil.copytree(ours, copy, ignore=shutil.ignore_patterns("*.run"))
+    with quorumlog.open(ours, key_index=True) as log:
+        log.delete_before(1)
+        log.housekeep()
+    for run in ours.glob("*.run"):
+        shutil.copy(run, copy)
+    with quorumlog.open(copy, key_index=True) as log:
+        assert list(log.list_keys()) == [b"a", b"b"]
 
 
 def test_versions_of_a_client_are_refused_and_ignored_if_they_do_not_fit(tmp_path: Path) -> None:

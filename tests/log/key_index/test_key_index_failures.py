@@ -10,9 +10,9 @@ import quorumlog
 from quorumlog import RecordData, StorageError
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
-from quorumlog.log.key_index.store import Changes, Covered, DamagedIndex, Entry
+from quorumlog.log.key_index.store import Changes, Covered, Entry
 from quorumlog.testing import Cluster
-from support.key_indexes import contents_of, opened
+from support.key_indexes import contents_of, discard, opened
 from support.small_disks import filled, mounted
 from support.waiting import wait_for
 
@@ -65,7 +65,7 @@ def test_an_embedded_log_is_read_by_key_on_a_full_disk(tmp_path):
     with mounted(disk, 16):
         with quorumlog.open(disk / "log", key_index=True) as log:
             log.append_batch([RecordData(b"old", b"%d" % each) for each in range(5000)])
-            assert log.newest(b"0").value == b"old"
+            assert next(log.list_keys()) == b"0"  # which fills the index
         stored = contents_of(index, "*.run")
 
         with quorumlog.open(disk / "log", key_index=True) as log:
@@ -106,7 +106,7 @@ def test_a_node_is_read_by_key_on_a_full_disk(tmp_path):
 def test_a_call_is_repeated_if_another_thread_discards_the_index(query, tmp_path, monkeypatch):
     def discard_first(store, *arguments, **options):
         monkeypatch.undo()
-        log._keyed._index.discard(DamagedIndex("found by a merge"))
+        discard(log._keyed._index)
         return getattr(store, query)(*arguments, **options)
 
     with quorumlog.open(tmp_path, key_index=True) as log:
@@ -123,7 +123,7 @@ def test_threads_that_find_the_same_damage_cause_one_rebuild(tmp_path):
 
         def __enter__(self):
             index._advancing = lock
-            index.discard(DamagedIndex("a wrong checksum"))
+            discard(index)
 
         def __exit__(self, *error):
             pass
@@ -132,5 +132,5 @@ def test_threads_that_find_the_same_damage_cause_one_rebuild(tmp_path):
         log._keyed.stop()
         index = log._keyed._index
         lock, index._advancing = index._advancing, BusyLock()
-        index.discard(DamagedIndex("a wrong checksum"))
+        discard(index)
         assert index.discards == 1

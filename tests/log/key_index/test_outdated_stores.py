@@ -7,7 +7,7 @@ import pytest
 import quorumlog
 from quorumlog import ABSENT, Closed, Compaction, ConditionFailed, StorageError
 from quorumlog.embedded import keyed
-from quorumlog.log.key_index.store import DamagedIndex
+from support.key_indexes import discard
 
 AT_ONCE = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0)
 
@@ -73,7 +73,7 @@ def test_compaction_removes_no_tombstone_that_a_rebuild_has_yet_to_see(tmp_path)
         log.append(None, key=b"deleted")
         index = log._keyed._index
         value, tombstone = log._keyed._log.slice(1, 1024)
-        index.discard(DamagedIndex("found by a read"))
+        discard(index)
         index.forget_compacted([(value, None)])
         with pytest.raises(StorageError, match="tombstone"):
             index.forget_compacted([(tombstone, None)])
@@ -86,6 +86,6 @@ def test_a_read_during_a_close_does_not_miss_acknowledged_records(tmp_path):
     with open_log(tmp_path) as log:
         log.append(b"v", key=b"key")
         log._end_threads()  # the first step of a close in another thread
-        for read in (log.read_key, log.list_keys):
-            with pytest.raises(Closed):
-                list(read(b"key"))
+        assert log.newest(b"key").value == b"v"
+        with pytest.raises(Closed):
+            list(log.list_keys())  # only the index could answer that

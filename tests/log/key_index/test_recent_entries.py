@@ -1,5 +1,6 @@
 """A leader finds the records of a key before the index has them, with the same result."""
 
+from contextlib import suppress
 from itertools import product
 from random import Random
 from unittest.mock import patch
@@ -10,8 +11,9 @@ from quorumlog.errors import ConditionFailed
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
-from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends
-from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.log.key_index.index import IndexBehind, KeyIndex
+from quorumlog.log.key_index.recent import Committed, RecentKeys
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.log import Log
@@ -29,7 +31,8 @@ class Leader:
         self.log = Log.open(MemoryDisk(), "/data", LogConfig(), FixedClock())
         self.index = KeyIndex(self.log, MemoryKeyStore())
         self.current = KeyIndex(self.log, MemoryKeyStore())
-        self.appends = KeyedAppends(self.log, self.index)
+        self.recent = RecentKeys(self.log, self.index)
+        self.appends = KeyedAppends(self.recent)
 
     def append(self, draft: Draft) -> None:
         draft = self.appends.prepare(draft, {}).draft
@@ -71,9 +74,10 @@ def compare_entries(seed: int) -> int:
         for key, version, reverse in product(KEYS, versions, (False, True)):
             limit, start = rng.choice((1, 3, 100)), rng.choice((0, rng.randint(0, end + 1)))
             query = {"reverse": reverse, "min_offset": start}
-            ask = leader.appends.query(key, version, limit, range(start, end), reverse=reverse)
-            found = ask and ask()
-            if found is not None:
+            leader.recent.follow()
+            committed = Committed(leader.log.commit_floor, end)
+            with suppress(IndexBehind):
+                found = leader.recent.entries(committed, key, version, limit, **query)
                 assert found == leader.current.entries(key, version, limit, **query)
                 found_early += found != leader.index.entries(key, version, limit, **query)
     return found_early

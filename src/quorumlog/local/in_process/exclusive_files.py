@@ -38,7 +38,7 @@ from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.log.key_index.store import Conversion, KeyStore
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.cached_reads import WouldBlock, is_peeking, may_block
+from quorumlog.runtime.cached_reads import WouldBlock, avoids_locks, may_block
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer, RaftGroupId
@@ -228,7 +228,7 @@ class ExclusiveDisk:
         return _File(self, self._files, path, self._real.open, create=create)
 
     def open_readonly(self, path: str) -> "_File":
-        if is_peeking():
+        if avoids_locks():
             raise WouldBlock
         return _File(self, self._files, path, self._real.open_readonly)
 
@@ -384,8 +384,8 @@ class _File:
             self._users -= 1
 
     def read_at(self, byte_position: int, size_bytes: int) -> bytes:
-        if is_peeking():
-            return self._peek_at(byte_position, size_bytes)
+        if avoids_locks():
+            return self._read_unlocked(byte_position, size_bytes)
         if not (may_block() or self._disk.has_lost_files):
             # This read waits for nothing, so it may keep the mutex, which is faster than `with`.
             with self._mutex:
@@ -393,13 +393,13 @@ class _File:
         with self as file:
             return file.read_at(byte_position, size_bytes)
 
-    def _peek_at(self, byte_position: int, size_bytes: int) -> bytes:
+    def _read_unlocked(self, byte_position: int, size_bytes: int) -> bytes:
         """Read without a lock. ``system_file`` changes before its descriptor is closed, so the
         bytes are those of this file if it is the same afterwards."""
         file = self.system_file
         if file is not None and not self._disk.has_lost_files:
             try:
-                data = file.peek_at(byte_position, size_bytes)
+                data = file.read_unless_cold(byte_position, size_bytes)
                 if file is self.system_file:
                     return data
             except OSError as error:

@@ -251,20 +251,10 @@ class _CheckedSession(Session):
         if self.watch is None or has_rules or self.ended.is_set():
             return None
         try:
-            page = node.core.broker.peek_key(
-                topic,
-                partition,
-                read.key,
-                read.version,
-                reverse=read.reverse,
-                max_records=read.max_records,
-                min_offset=read.min_offset,
-                topic_id=topic_id,
-                seen_offsets=seen,
-            )
+            page = node.core.broker.read_key_now(topic, partition, topic_id, read, seen)
         except WouldBlock:
             return None
-        return RecordPage(page.records, page.has_more) if self.watch.is_in_place() else None
+        return page if self.watch.is_in_place() else None
 
 
 def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEventLoop) -> None:
