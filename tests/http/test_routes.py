@@ -571,8 +571,10 @@ async def test_the_shapes_are_those_of_the_command_line(api, node, topic, capsys
     ]
     described = await api(f"GET /topics/{topic}?usage")
     described |= await api(f"GET /topics/{topic}/consumers")
-    changing = {"rates": None}
-    assert await printed("topic", "describe", topic) | changing == described | changing
+    shown = await printed("topic", "describe", topic)
+    for each in (shown, described):  # these change by themselves
+        each["rates"] = each["partitions"][0]["replica_states"][0]["verified_ms"] = None
+    assert shown == described
     assert (await printed("cluster", "status")).keys() == (await api("GET /cluster")).keys()
     (member,) = await api("GET /cluster/members")
     assert (await printed("cluster", "members"))[0].keys() == member.keys()
