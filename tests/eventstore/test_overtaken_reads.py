@@ -93,6 +93,18 @@ def test_an_overtaken_state_of_the_past_is_not_found():
             store.aggregates(list, noted).load("a", as_of=4)
 
 
+def test_an_aggregate_folds_the_events_on_both_sides_of_a_lost_one():
+    def without_lost(read):
+        page = store._log._read_page(read)
+        page.records = [record for record in page.records if record[-1] != 3]
+        return page
+
+    with quorumlog.open_event_store(None) as store:
+        store.append("a", *numbered(6))
+        store._reads._read_page = without_lost
+        assert store.aggregates(list, noted).load("a").state == [0, 1, 2, 4, 5]
+
+
 def test_the_read_of_a_key_omits_what_was_deleted_meanwhile(client):
     with quorumlog.open(None, key_index=True) as log:
         client.create_topic("keys", config={"key_index": True})
@@ -102,4 +114,4 @@ def test_the_read_of_a_key_omits_what_was_deleted_meanwhile(client):
             next(records)
             target.truncate_key(*topic, b"a", 298)
             versions = [record.version for record in records]
-            assert versions in ([*range(1, 100), 298, 299], [*range(1, 300)])
+            assert versions == [*range(1, 100), 298, 299]

@@ -67,12 +67,13 @@ async def a_repeated_append_is_stored_once(store, point):
     assert [event.id for event in await take(store.read(stream), [])] == [first.id, second.id]
 
 
-@scenarios.of("load")
+@scenarios.of("load version")
 async def a_load_is_whole(store, point):
     stream, _ = await _filled(store)
 
     async def load():
         assert [event.data for event in (await done(store.load(stream))).events] == [_EVENT] * 2
+        assert await done(store.version(stream)) == 1
 
     await interrupt(point, load)
     await load()

@@ -286,6 +286,8 @@ class AsyncEventStore:
         Choose it to go through the history of one stream, or a part of it. Before an ``append``,
         prefer ``load``, which also returns the version to expect.
 
+        It ends at the event that was the newest when it began.
+
         Args:
             start: the first version to return, or a time: events appended from then on. None: from
                 the beginning.
@@ -423,7 +425,7 @@ class AsyncEventStore:
         """Delete a stream, and return whether it existed.
 
         Subscriptions get an event of type ``STREAM_DELETED``. If the stream is written again, its
-        versions continue.
+        versions continue. Nothing is stored for a stream that does not exist.
 
         Raises:
             WrongExpectedVersion: see :meth:`append`.
