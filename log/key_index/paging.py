@@ -27,7 +27,9 @@ from quorumlog.types import MAX_VERSION, PAGE_BYTES
 
 MAX_PAGE_RECORDS: Final = 1000
 FIRST_PAGE_RECORDS: Final = 100
-"""For a read that the program may not finish."""
+SHORT_PAGE_RECORDS: Final = 32
+"""First pages of a read that the program may not finish. The short one is for a log in this
+process, where a further page costs no round trip."""
 _MAX_GROWTH: Final = 4
 """Pages grow in steps, because the next records may be far larger."""
 _END_ATTEMPTS: Final = 3

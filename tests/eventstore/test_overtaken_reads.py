@@ -60,8 +60,8 @@ def test_an_overtaken_read_says_where_the_stream_begins_and_stays_failed(store):
     read = []
     with pytest.raises(OffsetOutOfRange, match="read the stream again") as raised:
         read.extend(event.version for event in events)
-    assert read == list(range(1, 100))
-    assert (raised.value.offset, raised.value.start, raised.value.end) == (100, 290, 300)
+    assert read == list(range(1, raised.value.offset))
+    assert (raised.value.start, raised.value.end) == (290, 300)
     with pytest.raises(Closed):
         next(events)
 
@@ -70,7 +70,7 @@ def test_a_read_ends_where_the_stream_ended_at_its_first_page(store):
     store.append("a", *numbered(300))
     events = store.read("a")
     next(events)
-    store.truncate("a", 50)
+    store.truncate("a", 20)
     store.append("a", *numbered(1))
     assert [event.version for event in events] == list(range(1, 300))
 
@@ -105,13 +105,20 @@ def test_an_aggregate_folds_the_events_on_both_sides_of_a_lost_one():
         assert store.aggregates(list, noted).load("a").state == [0, 1, 2, 4, 5]
 
 
-def test_the_read_of_a_key_omits_what_was_deleted_meanwhile(client):
+def test_the_read_of_a_key_in_a_log_omits_what_was_deleted_meanwhile():
     with quorumlog.open(None, key_index=True) as log:
-        client.create_topic("keys", config={"key_index": True})
-        for target, topic in ((log, ()), (client, ("keys",))):
-            target.append_keyed(*topic, [(b"a", b"")] * 300)
-            records = target.read_key(*topic, b"a")
-            next(records)
-            target.truncate_key(*topic, b"a", 298)
-            versions = [record.version for record in records]
-            assert versions == [*range(1, 100), 298, 299]
+        log.append_keyed([(b"a", b"")] * 300)
+        records = log.read_key(b"a")
+        next(records)
+        log.truncate_key(b"a", 298)
+        assert [record.version for record in records] == [*range(1, 32), 298, 299]
+
+
+async def test_the_read_of_a_key_in_a_topic_omits_what_was_deleted_meanwhile():
+    async with quorumlog.connect_async("memory:") as client:
+        await client.create_topic("keys", config={"key_index": True})
+        await client.append_keyed("keys", [(b"a", b"")] * 300)
+        records = client.read_key("keys", b"a")
+        await anext(records)
+        await client.truncate_key("keys", b"a", 298)
+        assert [record.version async for record in records] == [*range(1, 100), 298, 299]

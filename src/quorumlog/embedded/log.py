@@ -398,10 +398,13 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
                 newest.
             reverse: return the newest record first.
         """
-        from quorumlog.log.key_index.paging import KeyCursor
+        from quorumlog.log.key_index.paging import SHORT_PAGE_RECORDS, KeyCursor
 
         version = None if start_version is None else whole("start_version", start_version)
-        cursor = KeyCursor(as_bytes("key", key), version, reverse=reverse, is_whole=False)
+        key = as_bytes("key", key)
+        cursor = KeyCursor(
+            key, version, reverse=reverse, first_count=SHORT_PAGE_RECORDS, is_whole=False
+        )
         return self._decoded(self._key_reads().records(cursor))
 
     def version_at(self, key: bytes | str, offset: int) -> int:

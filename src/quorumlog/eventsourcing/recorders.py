@@ -45,7 +45,12 @@ from quorumlog.eventstore.models import TYPE
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.eventstore.translation import is_event
 from quorumlog.log.key_index.key_reads import KeyReads
-from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyCursor, Overtaken
+from quorumlog.log.key_index.paging import (
+    FIRST_PAGE_RECORDS,
+    SHORT_PAGE_RECORDS,
+    KeyCursor,
+    Overtaken,
+)
 from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
@@ -54,9 +59,6 @@ _log = get_logger(__name__)
 
 _MAX_SEARCHED: Final = 1000
 """The most records that are searched for an event at a time."""
-
-_FIRST_NEWEST: Final = 32
-"""The first page of a read from the end, which usually needs few events."""
 
 
 class LogRecorder(Recorder):
@@ -124,7 +126,8 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
     def _read(
         self, key: bytes, gt: int | None, lte: int | None, *, newest_first: bool
     ) -> Iterator[VersionedRecord]:
-        count = _FIRST_NEWEST if newest_first else FIRST_PAGE_RECORDS
+        # A read from the end usually needs few events.
+        count = SHORT_PAGE_RECORDS if newest_first else FIRST_PAGE_RECORDS
         for record in self._reads.records(KeyCursor(key, reverse=newest_first, first_count=count)):
             if TYPE not in record.headers or not is_event(record):
                 continue

@@ -74,8 +74,8 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_version, shown_expectation
 from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.log.key_index.paging import (
-    FIRST_PAGE_RECORDS,
     MAX_PAGE_RECORDS,
+    SHORT_PAGE_RECORDS,
     KeyCursor,
     Overtaken,
 )
@@ -123,6 +123,7 @@ class AsyncEventStore:
         self._reads = AsyncKeyReads(log._read_page)
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
+        self._first_count = SHORT_PAGE_RECORDS
         self._stream_filter = StreamFilter(self._types)
         self._subjects = Subjects(subject_keys)
         self._calls = TaskCalls()
@@ -549,7 +550,7 @@ class AsyncEventStore:
                 return None
         version = None if start is None else whole("start_version", start)
         # One more, because the oldest record may be the deletion of an earlier stream.
-        count = FIRST_PAGE_RECORDS if limit is None else min(limit + 1, MAX_PAGE_RECORDS)
+        count = self._first_count if limit is None else min(limit + 1, MAX_PAGE_RECORDS)
         return KeyCursor(key, version, reverse=reverse, first_count=count)
 
     async def _stream_pages(

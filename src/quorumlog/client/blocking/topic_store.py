@@ -16,6 +16,7 @@ from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import SnapshotStore
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SubjectKeys
+from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS
 from quorumlog.types import Start
 
 
@@ -47,6 +48,7 @@ class TopicEventStore(EventStore):
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
+        self._first_count = FIRST_PAGE_RECORDS
         self._snapshots = snapshots
         self._check_may_erase = log._check_may_erase
         self._queue = queue

@@ -18,6 +18,7 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncSnapshotStore
 from quorumlog.eventstore.subject_keys import SubjectKeys
+from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS
 from quorumlog.types import Start
 
 
@@ -37,6 +38,7 @@ class AsyncTopicEventStore(AsyncEventStore):
     ) -> None:
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
+        self._first_count = FIRST_PAGE_RECORDS
         self._snapshots = snapshots
         self._check_may_erase = log._check_may_erase
         self._queue = queue
