@@ -47,7 +47,12 @@ async def test_the_store_of_a_client_for_asyncio():
 @pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 @at_a_site(has_bucket=True)
-async def test_a_short_stream_in_object_storage_has_several_pages(site, change):
+async def test_a_short_stream_in_slow_object_storage_has_several_pages(site, change):
+    async def get_slowly(*arguments, **options):
+        await asyncio.sleep(1.1)  # a node ends a page after a second
+        return await get(*arguments, **options)
+
+    get, site.objects.get = site.objects.get, get_slowly
     await site.client.create_topic("events", config={"key_index": True, "local_retention_ms": 1})
     await check_read(site.client.event_store("events"), "load", change, lambda: asyncio.sleep(5))
 

@@ -110,17 +110,16 @@ def changing(store, number, change, page=PAGE):
 
 
 async def check_read(store, read_name, change_name, upload=None):
-    """``upload`` moves the first events to object storage. A page then ends after them, so it need
-    not be shortened."""
+    """``upload`` moves the events to slow object storage, which shortens the pages by itself."""
     read, is_repeated = READS[read_name]
     for number in count(1):
         stream = uuid4().hex
         await add(store, stream, 2)
         if is_repeated:
             await read(store, stream)
+        await add(store, stream, EVENTS - 2)
         if upload is not None:
             await upload()
-        await add(store, stream, EVENTS - 2)
         states = [(list(range(EVENTS)), EVENTS - 1)]
 
         async def change(stream=stream, states=states):
