@@ -119,6 +119,7 @@ _KeyedRequest = (
     quorumlog_pb2.AppendKeyedRequest
     | quorumlog_pb2.AppendKeyedGroupRequest
     | quorumlog_pb2.ReadKeyRequest
+    | quorumlog_pb2.FindRecordRequest
     | quorumlog_pb2.ListKeysRequest
     | quorumlog_pb2.TruncateKeyRequest
 )
@@ -534,6 +535,12 @@ class LogService:
         if _may_have_lost(keyed, requests):
             return pages_response({})
         return pages_response(await keyed.read_together([key_read_of(each) for each in requests]))
+
+    async def FindRecord(
+        self, request: quorumlog_pb2.FindRecordRequest, caller: Caller
+    ) -> quorumlog_pb2.FindRecordResponse:
+        found = read_key_response(await self._keyed(request).read_id(request.record_id)).records
+        return quorumlog_pb2.FindRecordResponse(record=found[0] if found else None)
 
     async def ListKeys(
         self, request: quorumlog_pb2.ListKeysRequest, caller: Caller

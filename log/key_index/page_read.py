@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from quorumlog.errors import Corrupt, OffsetOutOfRange
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex
 from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS, KeyRead, RecordPage
-from quorumlog.log.key_index.reading import EncodedRecord, Find, PageReader
+from quorumlog.log.key_index.reading import NO_VERSION, EncodedRecord, Find, PageReader, decoded
 from quorumlog.log.key_index.recent import Committed, RecentKeys
 from quorumlog.log.key_index.store import Entry
 from quorumlog.types import MAX_VERSION, PAGE_BYTES
@@ -46,6 +46,7 @@ class PageRead:
     """One :class:`KeyRead`. Its methods raise IndexBehind, and the errors of the log.
 
     Attributes:
+        committed: the page is at least as new as this.
         stamp: the ``removal_stamp`` of the index before the last query.
     """
 
@@ -53,12 +54,12 @@ class PageRead:
         "_earlier",
         "_end_offset",
         "_entries",
-        "_find",
         "_is_short",
         "_limit",
         "_older",
         "_read",
         "_recent",
+        "committed",
         "stamp",
     )
 
@@ -71,13 +72,15 @@ class PageRead:
         *,
         is_short: bool = False,
     ) -> None:
-        """The page is at least as new as ``committed``. With ``is_short``, it raises LongRead."""
+        """With ``is_short``, it raises LongRead."""
         self._recent = recent
-        self._find = partial(recent.entries, committed, read.key)
+        self.committed = committed
         self._read = read
         self._limit = min(read.max_records or MAX_PAGE_RECORDS, MAX_PAGE_RECORDS)
         self._earlier = earlier if earlier and len(earlier.records) < self._limit else None
         self._is_short = is_short
+        self._entries: Sequence[Entry] = ()
+        self._end_offset = 0
 
     def run(self, find: Find) -> RecordPage:
         """Take all steps. Raises OffsetOutOfRange for a record that only the bucket has."""
@@ -108,14 +111,15 @@ class PageRead:
     def _find_entries(self) -> bool:
         """Find the entries after ``_older``, and the end of the key. False: they are of different
         moments."""
-        _, version, reverse, _, min_offset = self._read
+        key, version, reverse, _, min_offset = self._read
+        find = partial(self._recent.entries, self.committed, key, min_offset=min_offset)
         count = self._limit - len(self._older)
         if self._older:
             _, _, _, last_version = self._older[-1]
             version = last_version + 1
         if self._is_short:
             count = min(count, SHORT_RECORDS + 1)
-        entries = self._entries = self._find(version, count, reverse=reverse, min_offset=min_offset)
+        entries = self._entries = find(version, count, reverse=reverse)
         self._end_offset = 0
         if self._is_short and len(entries) > SHORT_RECORDS:
             raise LongRead
@@ -124,9 +128,9 @@ class PageRead:
         if len(entries) < count:
             self._end_offset = entries[-1].offset + 1
             return True
-        newest = self._find(MAX_VERSION, 1, reverse=True, min_offset=min_offset)
+        newest = find(MAX_VERSION, 1, reverse=True)
         self._end_offset = newest[0].offset + 1 if newest else 0
-        return self._find(version, 1, reverse=False, min_offset=min_offset) == entries[:1]
+        return find(version, 1, reverse=False) == entries[:1]
 
     def finish(self, reader: PageReader) -> RecordPage | None:
         """The page with what ``reader`` has read. None: query again."""
@@ -156,6 +160,40 @@ class PageRead:
         """Let the next query omit the records before ``offset``, which cannot be read."""
         self._read = self._read._replace(min_offset=max(self._read.min_offset, offset))
         self._earlier = None
+
+
+class IdRead(PageRead):
+    """A read whose page has the record with an id, if a read of its key would return that. It first
+    reads the record that the id leads to, and then asks for that record by its key."""
+
+    __slots__ = ("_offset", "_record_id")
+
+    def __init__(self, recent: RecentKeys, committed: Committed, record_id: bytes) -> None:
+        super().__init__(recent, committed, KeyRead(b"", max_records=2))
+        self._record_id = record_id
+        self._offset: int | None = None
+        """Set when the key is known."""
+
+    def _find_entries(self) -> bool:
+        if self._offset is not None:
+            return super()._find_entries()
+        index, last_index = self._recent.index, self.committed.last_index
+        offset = index.ask(partial(index.offset_of, self._record_id), last_index)
+        self._entries = ()
+        if offset is not None and offset >= self._read.min_offset:
+            self._entries = [Entry(NO_VERSION, offset, False)]
+        return True
+
+    def finish(self, reader: PageReader) -> RecordPage | None:
+        page = super().finish(reader)
+        if page is None or not page.records:
+            return page
+        record = decoded(*page.records[0])
+        if self._offset is not None:
+            return RecordPage(page.records if record.offset == self._offset else [], False)
+        self._offset, self._limit = record.offset, 1
+        self._read = KeyRead(record.key or b"", min_offset=record.offset)
+        return None
 
 
 def present_keys(

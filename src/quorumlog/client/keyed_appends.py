@@ -144,7 +144,7 @@ class AppendCalls:
                     raise
                 is_refused = bool(response.failed) or response.HasField("actual_checkpoint")
                 if response.may_be_forgotten:
-                    raise forgotten_outcome()
+                    raise forgotten_outcome(". If it is still needed, append it with new ids")
                 if doubt.exists and is_refused and not (record_id and doubt.is_fenced):
                     raise unconfirmed_refusal()
         except Unavailable as error:

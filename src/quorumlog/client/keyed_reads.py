@@ -86,6 +86,19 @@ class ReadCalls:
         shorter = read._replace(max_records=FITTING_PAGE)
         return await self.read(topic, partition, topic_id, shorter, seen_offsets)
 
+    async def read_id(
+        self, topic: str, partition: int, topic_id: TopicId, record_id: bytes
+    ) -> RecordPage:
+        """The record with this id, if there is one. Raises NodeTooOld before release 0.8."""
+        request = pb.FindRecordRequest(topic=topic, partition=partition, record_id=record_id)
+        method, kind = LOG_SERVICE + "FindRecord", pb.FindRecordResponse
+        response = await self._leader_calls.call(
+            topic, partition, method, request, kind, self._timeout_s, topic_id=topic_id
+        )
+        found = response.record
+        record = found.record, found.offset, found.timestamp_ms, found.version
+        return RecordPage([record] if response.HasField("record") else [], False)
+
     def _send(self, target: _Target, request: pb.ReadKeyRequest) -> Awaitable[pb.ReadKeyResponse]:
         topic, partition, topic_id = target
         method, kind = LOG_SERVICE + "ReadKey", pb.ReadKeyResponse

@@ -179,7 +179,7 @@ class ReplicaInfo:
     lag_records: int = 0
     lag_bytes: int = 0
     reason: str = ""
-    verified_ms: int | None = field(default=None, kw_only=True)
+    verified_ms: int | None = field(default=None, kw_only=True, compare=False)
 
 
 @subclassable

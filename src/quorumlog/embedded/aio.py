@@ -297,6 +297,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def _read_page(self, read: "KeyRead") -> "RecordPage":
         return await self._run_read(partial(self._log._read_page, read))
 
+    async def _read_id(self, record_id: bytes) -> "RecordPage":
+        return await self._run_read(partial(self._log._read_id, record_id))
+
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""
         record: VersionedRecord[Any] | None = await self._run_read(partial(self._log.newest, key))

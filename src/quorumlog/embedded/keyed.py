@@ -41,7 +41,7 @@ from quorumlog.log.key_index.appends import KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.page_read import PageRead, present_keys
+from quorumlog.log.key_index.page_read import IdRead, PageRead, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.selectors import Selector
@@ -338,9 +338,18 @@ class KeyedLog:
 
     def read_page(self, read: KeyRead) -> RecordPage:
         """One page of the records of a key."""
-        # In this order, so that no batch before the offset is after the index.
-        end_offset, last_index = self._commits.durable_end, self._commits.durable_index
-        reading = PageRead(self._recent, Committed(last_index, end_offset), read)
+        return self._run(PageRead(self._recent, self._committed(), read))
+
+    def read_id(self, record_id: bytes) -> RecordPage:
+        """The record with this id, unless there is none or it is deleted."""
+        return self._run(IdRead(self._recent, self._committed(), record_id))
+
+    def _committed(self) -> Committed:
+        """The offset comes first, so that no batch before it is after the index."""
+        end_offset = self._commits.durable_end
+        return Committed(self._commits.durable_index, end_offset)
+
+    def _run(self, reading: PageRead) -> RecordPage:
         page = self._with_index(partial(reading.run, self._log.records_at))
         if self._positions.is_due:  # after a damaged row, or a compaction
             self._thread.written()

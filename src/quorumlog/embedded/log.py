@@ -374,6 +374,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def _read_page(self, read: "KeyRead") -> "RecordPage":
         return self._require_keyed().read_page(read)
 
+    def _read_id(self, record_id: bytes) -> "RecordPage":
+        return self._require_keyed().read_id(record_id)
+
     def _key_reads(self) -> "KeyReads":
         from quorumlog.log.key_index.key_reads import KeyReads  # only with a key index
 

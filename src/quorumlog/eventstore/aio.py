@@ -66,6 +66,7 @@ from quorumlog.eventstore.translation import (
     new_records,
     overtaken_read,
     read_limit,
+    record_id_of,
     stream_key,
     stream_prefix,
     time_bound,
@@ -238,6 +239,19 @@ class AsyncEventStore:
         """
         newest = await self._reads.newest(stream_key(stream))
         return ABSENT if newest is None or newest.value is None else newest.version
+
+    async def find(self, event_id: UUID | str) -> Event | None:
+        """The event with this id, from any stream. None if there is none, or if it is deleted.
+
+        Choose it to follow a ``causation_id``, or to see whether an append has taken effect. After
+        ``OutcomeUnknown``, None does not prove that it never will: retry the append instead.
+
+        Raises:
+            NodeTooOld: the leader runs a release before 0.8.
+        """
+        page = await self._log._read_id(record_id_of(event_id))
+        events = await self._events_of(self._stream_filter.select(EncodedRecords(page.records)))
+        return events[0] if events else None
 
     def aggregates(
         self,

@@ -75,6 +75,16 @@ def stream_key(stream: str) -> bytes:
     return encoded_name("the name of a stream", stream, MAX_STREAM_BYTES)
 
 
+def record_id_of(event_id: object) -> bytes:
+    """The id of an event as its record has it. Raises InvalidArgument."""
+    if isinstance(event_id, str):
+        with suppress(ValueError):
+            event_id = UUID(event_id.strip())
+    if not isinstance(event_id, UUID):
+        raise InvalidArgument(f"an event id must be a UUID or its text, not {event_id!r:.100}")
+    return event_id.bytes
+
+
 def stream_prefix(prefix: str) -> bytes:
     """The beginning of the keys of all streams whose names begin with ``prefix``."""
     return encoded_text("the prefix of a stream's name", prefix)

@@ -50,12 +50,19 @@ async def follow(index: PartitionKeyIndex, committed: Committed) -> None:
 async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
     """A page that is as new as what is applied now. Raises as ``catch_up`` and
     :func:`read_records`."""
-    committed = committed_of(index.replica)
-    reading = PageRead(index.recent, committed, read, index.pages.earlier(read))
+    earlier = index.pages.earlier(read)
+    reading = PageRead(index.recent, committed_of(index.replica), read, earlier)
+    page = await run_read(index, reading)
+    index.pages.keep(read, page, reading.stamp)
+    return page
+
+
+async def run_read(index: PartitionKeyIndex, reading: PageRead) -> RecordPage:
+    """Take the steps of ``reading``. Raises as :func:`read_page`."""
     page = None
     while page is None:
         try:
-            await follow(index, committed)
+            await follow(index, reading.committed)
             page = await _attempt(index, reading)
         except IndexBehind:
             await index.catch_up()
@@ -68,7 +75,6 @@ async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
         except QuorumlogError as error:
             index.check_open(error)
             raise
-    index.pages.keep(read, page, reading.stamp)
     return page
 
 

@@ -26,12 +26,12 @@ from quorumlog.log.key_index.appends import KnownRecordId, ParsedAppend
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import Append, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.page_read import present_keys
+from quorumlog.log.key_index.page_read import IdRead, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_lookups import LookupNeeded, after_lookups
-from quorumlog.partition.key_reads import read_page
+from quorumlog.partition.key_reads import committed_of, read_page, run_read
 from quorumlog.partition.leader import ClientStateHandler, Lead, LedPartition
 from quorumlog.partition.uploaded import start_of
 from quorumlog.partition.values import GroupedOutcome, KeyedAck, KeyPage, ProduceAck
@@ -204,6 +204,12 @@ class KeyedPartition:
         """One page of the records of a key, with all that were committed before the call."""
         await self.led.read_barrier()
         return await read_page(self.index, read)
+
+    async def read_id(self, record_id: bytes) -> RecordPage:
+        """As :meth:`read`, for the record with this id. Empty: there is none, or it is deleted."""
+        await self.led.read_barrier()
+        committed = committed_of(self.led.replica)
+        return await run_read(self.index, IdRead(self.index.recent, committed, record_id))
 
     async def read_together(self, reads: Sequence[KeyRead]) -> Mapping[int, RecordPage]:
         """As :meth:`read` for each of ``reads``, by their numbers. A read is omitted if it fails,

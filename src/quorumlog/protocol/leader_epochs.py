@@ -21,11 +21,11 @@ class MayBeForgotten(Exception):
     this one. It reports that in its response, because callers repeat a call that fails."""
 
 
-def forgotten_outcome() -> OutcomeUnknown:
-    """The error that a program gets after :class:`MayBeForgotten`."""
+def forgotten_outcome(remedy: str = "") -> OutcomeUnknown:
+    """The error that a program gets after :class:`MayBeForgotten`, and again for each retry."""
     return OutcomeUnknown(
         "an earlier attempt got no result, and the partition no longer knows all writes of that "
-        "time: read the data to find out whether it has taken effect"
+        f"time: read the data to find out whether it has taken effect{remedy}"
     )
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from functools import partial
+from uuid import uuid4
 
 import pytest
 
@@ -631,5 +632,44 @@ def test_an_append_is_not_repeated_after_its_record_was_removed(cleanup):
         with pytest.raises(OutcomeUnknown, match="no longer knows"):
             await client.append_keyed("keyed", [RecordData(b"once", b"k")])
         assert (await client.newest("keyed", b"k")).value == b"newer"
+
+    in_cluster(test, 1)
+
+
+@pytest.mark.parametrize("fate", ["kept", "truncated before", "new", "deleted", "truncated"])
+def test_an_append_is_repeated_after_scavenging_that_has_spared_its_stream(fate):
+    async def test(cluster, client):
+        async def append(stream):
+            return (await other.append(stream, NewEvent("", "earlier"))).version
+
+        await client.create_topic("shop", config={"key_index": True, "cleanup": "scavenge"})
+        other = client.event_store("shop")
+        for _ in range(0 if fate == "new" else 2):
+            await append("order")
+        if fate == "truncated before":
+            await other.truncate("order", 1)
+        async with new_client(cluster, "impatient", timeout_s=2) as impatient:
+            store, calls = impatient.event_store("shop"), LossyCalls(impatient)
+            await store.append("cart", NewEvent("", "earlier"))
+            payment, is_removed = NewEvent("", "paid", id=uuid4()), fate in ("deleted", "truncated")
+            # Only an attempt that has arrived can be removed. The others are lost on their way.
+            (calls.lose_response if is_removed else calls.delay_request)("AppendKeyed")
+            calls.is_down = True
+            with pytest.raises(OutcomeUnknown):
+                await store.append("order", payment)
+            calls.is_down = False
+            if fate == "deleted":
+                await other.delete("order")
+            elif fate == "truncated":
+                await other.truncate("order", await append("order"))
+            await other.delete("cart")
+            await other.scavenge()
+            if is_removed:
+                with pytest.raises(OutcomeUnknown, match=r"no longer knows.*new ids"):
+                    await store.append("order", payment)
+            else:
+                assert not (await store.append("order", payment)).is_duplicate
+            types = [event.type for event in await other.load("order")]
+            assert types.count("paid") == (not is_removed)
 
     in_cluster(test, 1)

@@ -101,7 +101,7 @@ class NodeInfo:
     rates: RatesInfo | None = field(default=None, kw_only=True)
     http_address: str = field(default="", kw_only=True)
     workers: "tuple[NodeInfo, ...]" = field(default=(), kw_only=True)
-    verified_ms: int | None = field(default=None, kw_only=True)
+    verified_ms: int | None = field(default=None, kw_only=True, compare=False)
 
 
 @subclassable

@@ -57,6 +57,9 @@ class TopicLog(Handle):
     def _read_page(self, read: KeyRead) -> RecordPage:
         return self._background.run_direct(self._log._read_page(read))
 
+    def _read_id(self, record_id: bytes) -> RecordPage:
+        return self._background.run(self._log._read_id(record_id))
+
     def _scavenge(self) -> None:
         self._background.run(self._log._scavenge())
 

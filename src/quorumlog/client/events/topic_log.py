@@ -105,6 +105,13 @@ class AsyncTopicLog:
             self._seen.add(newest_offset)
         return page
 
+    async def _read_id(self, record_id: bytes) -> RecordPage:
+        topic_id = parse_topic_id(await self._open())
+        page = await self._keyed.reads.read_id(self._topic, EVENT_PARTITION, topic_id, record_id)
+        for _, offset, _, _ in page.records:
+            self._seen.add(offset)
+        return page
+
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
         async for key in self._keyed.keys(self._topic, prefix, await self._open()):
             yield key

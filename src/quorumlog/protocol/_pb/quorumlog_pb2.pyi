@@ -313,6 +313,24 @@ class KeyedPage(_message.Message):
     end_offset: int
     def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ..., end_offset: _Optional[int] = ...) -> None: ...
 
+class FindRecordRequest(_message.Message):
+    __slots__ = ("topic", "partition", "record_id", "topic_id")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    RECORD_ID_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    record_id: bytes
+    topic_id: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., record_id: _Optional[bytes] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class FindRecordResponse(_message.Message):
+    __slots__ = ("record",)
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    record: KeyedRecord
+    def __init__(self, record: _Optional[_Union[KeyedRecord, _Mapping]] = ...) -> None: ...
+
 class ListKeysRequest(_message.Message):
     __slots__ = ("topic", "partition", "prefix", "after", "max_keys", "topic_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
