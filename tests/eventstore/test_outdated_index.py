@@ -48,7 +48,7 @@ def store(request, tmp_path, caplog):
         store.load("filler")
         assert "key_index_discarded" not in caplog.text
         yield store
-    assert caplog.text.count("key_index_discarded") == 1
+    assert sum("key_index_discarded" in each.message for each in caplog.get_records("call")) == 1
 
 
 def test_a_load_gives_the_version_that_an_append_needs(store):
