@@ -10,7 +10,6 @@ from functools import partial
 from itertools import takewhile
 from uuid import uuid4
 
-import grpc
 import pytest
 
 import quorumlog
@@ -20,6 +19,7 @@ from quorumlog.eventstore import STREAM_DELETED, Event, NewEvent
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import DamagedIndex, Found
+from quorumlog.net.channels import open_blocking_channel
 from support.plain_calls import PlainCalls
 from support.scrapes import node_in
 
@@ -80,7 +80,7 @@ def place(request, tmp_path, capsys):
                 yield store, {}
         else:
             server = request.getfixturevalue("address")
-            with quorumlog.Client(server) as client, grpc.insecure_channel(server) as channel:
+            with quorumlog.Client(server) as client, open_blocking_channel(server) as channel:
                 client.create_topic(topic, config={"key_index": True, "cleanup": "scavenge"})
                 if request.param == "topic":
                     others = command_line(capsys, "--server", server, topic)
