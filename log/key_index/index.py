@@ -596,7 +596,9 @@ class KeyIndex:
     def _find_any(
         self, selectors: Sequence[Selector], offsets: range, limit: int, reverse: bool
     ) -> Found:
-        end = max(offsets.start, min(offsets.stop, self._covered_offset))
+        end = offsets.stop
+        if self._covered.last_index < self._log.last_index:
+            end = max(offsets.start, min(end, self._covered_offset))
         searched, rest = range(offsets.start, end), range(end, offsets.stop)
         if not searched or (reverse and rest):
             return Found(rest, None)

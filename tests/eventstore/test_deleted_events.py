@@ -216,8 +216,6 @@ def test_a_subscription_to_a_stream_reads_only_its_events(place, monkeypatch):
 
     (store, _), counts, plain_events = place, [], EventFilter.plain_events
     write_history(store)
-    store.append("other", NewEvent(0, "other"))  # the last batch is always scanned
     list(store.list_streams())  # waits for the index
     monkeypatch.setattr(EventFilter, "plain_events", counting)
-    assert len(reads_of(store)["subscribe"](stream="cart-1")) == 3
-    assert sum(counts) == 3 + 1
+    assert len(reads_of(store)["subscribe"](stream="cart-1")) == sum(counts) == 3
