@@ -187,20 +187,20 @@ def check(store, others, versions):
 @pytest.mark.parametrize("index", ["intact", "useless", "rebuilt"])
 def test_all_reads_agree_with_a_scan_before_and_after_scavenging(place, index, monkeypatch):
     def damaged(*arguments, **named):
-        monkeypatch.setattr(KeyIndex, "find", find)
+        monkeypatch.setattr(KeyIndex, "_find", find)
         raise DamagedIndex("a wrong checksum")
 
     def prepare_index():
         if index == "useless":
             monkeypatch.setattr(
-                KeyIndex, "find", lambda _, __, offsets, limit: Found(offsets, None)
+                KeyIndex, "_find", lambda _, __, offsets, *rest: Found(offsets, None)
             )
         elif index == "rebuilt":
-            monkeypatch.setattr(KeyIndex, "find", damaged)
+            monkeypatch.setattr(KeyIndex, "_find", damaged)
             list(store.read_all(types=["added"]))
-            assert KeyIndex.find is find
+            assert KeyIndex._find is find
 
-    (store, others), find = place, KeyIndex.find
+    (store, others), find = place, KeyIndex._find
     write_history(store)
     prepare_index()
     check(store, others, [[0, 1, 2], [0, 1], [0, 1, 2, 3, 4], [0, 1]])

@@ -7,13 +7,15 @@ new records.
 """
 
 import asyncio
+import random
 from contextlib import suppress
 from copy import copy
 from math import inf
 from typing import Final
 
 from quorumlog.client.consuming.fetch_calls import FetchCalls
-from quorumlog.client.consuming.reader import ReaderServices
+from quorumlog.client.routing.nodes import Nodes
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -36,7 +38,9 @@ class FollowerReads:
 
     def __init__(
         self,
-        services: ReaderServices,
+        nodes: Nodes,
+        routes: Routes,
+        rng: random.Random,
         fetches: FetchCalls,
         topic: str,
         partition: int,
@@ -44,7 +48,9 @@ class FollowerReads:
         end_offset: int,
     ) -> None:
         """The records before ``end_offset`` are known to be committed."""
-        self._services = services
+        self._nodes = nodes
+        self._routes = routes
+        self._rng = rng
         self._fetches = fetches
         self._topic = topic
         self._partition = partition
@@ -107,9 +113,9 @@ class FollowerReads:
         if self._follower is None:
             now_s = _now_s()
             self._avoided = {each: at_s for each, at_s in self._avoided.items() if at_s > now_s}
-            followers = self._services.routes.known_followers(self._topic, self._partition)
+            followers = self._routes.known_followers(self._topic, self._partition)
             if usable := sorted(set(followers).difference(self._avoided, tried)):
-                self._follower = self._services.rng.choice(usable)
+                self._follower = self._rng.choice(usable)
         return self._follower
 
     def _avoid(self, address: str) -> None:
@@ -123,12 +129,12 @@ class FollowerReads:
         request.allow_follower = True
         if offset < self._end_offset:
             request.max_wait_ms = 0
-        limit_s = self._services.nodes.attempt_limit_s(0, inf, request.max_wait_ms / 1000)
+        limit_s = self._nodes.attempt_limit_s(0, inf, request.max_wait_ms / 1000)
         delays_s = iter(_CATCH_UP_DELAYS_S)
         while True:
             try:
-                async with self._services.nodes.at_any(address):
-                    response = await self._services.nodes.call_once(
+                async with self._nodes.at_any(address):
+                    response = await self._nodes.call_once(
                         address, LOG_SERVICE + "Fetch", request, pb.FetchResponse, limit_s
                     )
                 if response.next_offset > offset or offset >= self._end_offset:
@@ -139,7 +145,7 @@ class FollowerReads:
             except NotLeader:
                 # The replica may have moved to another node.
                 with suppress(QuorumlogError):
-                    await self._services.routes.refresh(self._topic)
+                    await self._routes.refresh(self._topic)
                 return None
             except QuorumlogError:
                 return None

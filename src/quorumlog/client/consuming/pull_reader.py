@@ -67,8 +67,16 @@ class PullReader:
         self.high_watermark = end_offset
         self.followers: FollowerReads | None = None
         if allow_follower:
+            services = topic.services
             self.followers = FollowerReads(
-                topic.services, topic.fetches, topic.name, EVENT_PARTITION, topic.id, end_offset
+                services.nodes,
+                services.routes,
+                services.rng,
+                topic.fetches,
+                topic.name,
+                EVENT_PARTITION,
+                topic.id,
+                end_offset,
             )
         self._topic = topic
         self._fetch_bytes = _FIRST_FETCH_BYTES
