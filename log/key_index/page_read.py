@@ -34,6 +34,11 @@ class LongRead(Exception):
     """A read that has to be short would need more than ``SHORT_RECORDS`` records of the log."""
 
 
+class StartMoved(IndexBehind):
+    """Records were deleted since ``committed`` was taken, and others may have been appended before
+    that. The read needs a new one, or it would join two moments."""
+
+
 class EarlierPage(NamedTuple):
     """All records that a forward read has found, and its ``PageRead.stamp``. While the index has
     that stamp, the same read begins with the same records."""
@@ -106,7 +111,10 @@ class PageRead:
             stamp = self.stamp = index.removal_stamp
             self._older = earlier.records if earlier and earlier.stamp == stamp else ()
             if self._find_entries() and (not self._older or stamp == index.removal_stamp):
-                return PageReader(self._entries)
+                break
+        if index.start_offset != self.committed.start_offset:
+            raise StartMoved
+        return PageReader(self._entries)
 
     def _find_entries(self) -> bool:
         """Find the entries after ``_older``, and the end of the key. False: they are of different

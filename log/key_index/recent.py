@@ -58,10 +58,12 @@ class PreparedBatch(NamedTuple):
 
 
 class Committed(NamedTuple):
-    """The end of the committed batches: the index of the last one, and the offset after it."""
+    """The end of the committed batches: the index of the last one, and the offset after it. Also
+    the start of the index, which is taken first."""
 
     last_index: int
     end_offset: int
+    start_offset: int
 
 
 class RecentKeys:

@@ -170,6 +170,19 @@ async def test_a_load_omits_the_records_that_retention_deletes_meanwhile():
 
 
 @simulated
+async def test_a_load_does_not_join_a_later_start_of_the_log_with_an_earlier_end():
+    async with cold_stream() as cluster:
+        load = await cluster.held(cluster.versions())
+        cluster.nodes["a"].host.reads._executor = cluster.nodes["a"]
+        key_index(cluster).advance = lambda: None
+        await cluster.append(EVENTS - 1)
+        await cluster.broker.delete_before("t", 0, 2 * EVENTS)
+        del key_index(cluster).advance
+        cluster.disk_answers.set()
+        assert await load == [EVENTS]
+
+
+@simulated
 async def test_a_load_follows_its_records_into_the_bucket():
     async with cold_stream(local_retention_bytes=64 * 1024) as cluster:
         load = await cluster.held_load()

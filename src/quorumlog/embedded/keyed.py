@@ -41,7 +41,7 @@ from quorumlog.log.key_index.appends import KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
-from quorumlog.log.key_index.page_read import IdRead, PageRead, present_keys
+from quorumlog.log.key_index.page_read import IdRead, PageRead, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.selectors import Selector
@@ -346,14 +346,23 @@ class KeyedLog:
 
     def _committed(self) -> Committed:
         """The offset comes first, so that no batch before it is after the index."""
-        end_offset = self._commits.durable_end
-        return Committed(self._commits.durable_index, end_offset)
+        start_offset, end_offset = self._index.start_offset, self._commits.durable_end
+        return Committed(self._commits.durable_index, end_offset, start_offset)
 
     def _run(self, reading: PageRead) -> RecordPage:
-        page = self._with_index(partial(reading.run, self._log.records_at))
+        page = None
+        while page is None:
+            page = self._with_index(partial(self._attempt, reading))
         if self._positions.is_due:  # after a damaged row, or a compaction
             self._thread.written()
         return page
+
+    def _attempt(self, reading: PageRead) -> RecordPage | None:
+        try:
+            return reading.run(self._log.records_at)
+        except StartMoved:
+            reading.committed = self._committed()
+            return None
 
     def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.

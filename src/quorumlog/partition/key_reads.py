@@ -14,7 +14,7 @@ from typing import Final
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead
+from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead, StartMoved
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.recent import Committed
@@ -32,10 +32,11 @@ _BYTES_PER_THREAD: Final = 512 * 1024
 """A thread reads no further record or batch at this size."""
 
 
-def committed_of(replica: Replica) -> Committed:
+def committed_of(index: PartitionKeyIndex) -> Committed:
     """For any thread. The offset comes first, so that no batch before it is after the index."""
-    end_offset = replica.high_watermark.value
-    return Committed(replica.applied_index, end_offset)
+    replica = index.replica
+    start_offset, end_offset = index.recent.index.start_offset, replica.high_watermark.value
+    return Committed(replica.applied_index, end_offset, start_offset)
 
 
 async def follow(index: PartitionKeyIndex, committed: Committed) -> None:
@@ -51,7 +52,7 @@ async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
     """A page that is as new as what is applied now. Raises as ``catch_up`` and
     :func:`read_records`."""
     earlier = index.pages.earlier(read)
-    reading = PageRead(index.recent, committed_of(index.replica), read, earlier)
+    reading = PageRead(index.recent, committed_of(index), read, earlier)
     page = await run_read(index, reading)
     index.pages.keep(read, page, reading.stamp)
     return page
@@ -64,6 +65,8 @@ async def run_read(index: PartitionKeyIndex, reading: PageRead) -> RecordPage:
         try:
             await follow(index, reading.committed)
             page = await _attempt(index, reading)
+        except StartMoved:
+            reading.committed = committed_of(index)
         except IndexBehind:
             await index.catch_up()
         except OffsetOutOfRange as error:
@@ -99,7 +102,7 @@ def read_page_now(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
         WouldBlock: the node has to read, for example from the disk or after a deletion.
     """
     replica, recent = index.replica, index.recent
-    committed = committed_of(replica)
+    committed = committed_of(index)
     has_keys = index.lookups.is_current or index.covered_index >= committed.last_index
     # The store that a conversion replaces takes locks.
     if index.is_closing or not has_keys or recent.index.successor is not None:

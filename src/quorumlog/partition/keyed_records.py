@@ -208,7 +208,7 @@ class KeyedPartition:
     async def read_id(self, record_id: bytes) -> RecordPage:
         """As :meth:`read`, for the record with this id. Empty: there is none, or it is deleted."""
         await self.led.read_barrier()
-        committed = committed_of(self.led.replica)
+        committed = committed_of(self.index)
         return await run_read(self.index, IdRead(self.index.recent, committed, record_id))
 
     async def read_together(self, reads: Sequence[KeyRead]) -> Mapping[int, RecordPage]:

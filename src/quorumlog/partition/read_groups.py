@@ -35,7 +35,7 @@ class ReadGroup:
     def __init__(self, index: PartitionKeyIndex, reads: Sequence[KeyRead]) -> None:
         self._index = index
         self._reads = reads
-        self._committed = committed_of(index.replica)
+        self._committed = committed_of(index)
         self._cold: list[int] = []
         self._pages: dict[int, RecordPage] = {}
         self._size_bytes = 0

@@ -75,7 +75,7 @@ def compare_entries(seed: int) -> int:
             limit, start = rng.choice((1, 3, 100)), rng.choice((0, rng.randint(0, end + 1)))
             query = {"reverse": reverse, "min_offset": start}
             leader.recent.follow()
-            committed = Committed(leader.log.commit_floor, end)
+            committed = Committed(leader.log.commit_floor, end, leader.log.start_offset)
             with suppress(IndexBehind):
                 found = leader.recent.entries(committed, key, version, limit, **query)
                 assert found == leader.current.entries(key, version, limit, **query)

@@ -7,6 +7,7 @@ import pytest
 import quorumlog
 from quorumlog.errors import Corrupt
 from quorumlog.log.key_index import reading
+from quorumlog.log.key_index.page_read import PageRead
 from quorumlog.log.reading.lookup import Lookup
 from support.direct_calls import counted
 
@@ -32,6 +33,18 @@ def test_near_batches_take_one_walk_and_one_parse(log, monkeypatch, step):
     parses = counted(monkeypatch, reading, "parse_body_as")
     assert [each.value for each in log.read_key(b"key", reverse=step < 0)] == VALUES[::step]
     assert (len(walks), len(parses)) == (1, 1)
+
+
+def test_a_page_does_not_join_a_later_start_of_the_log_with_an_earlier_end(log, monkeypatch):
+    query, values = PageRead.query, [b"%d" % number for number in range(5)]
+
+    def replace_records_first(self):
+        if values:
+            log.delete_before(log.append_keyed([(b"key", values.pop())]).offset)
+        return query(self)
+
+    monkeypatch.setattr(PageRead, "query", replace_records_first)
+    assert [each.value for each in log.read_key(b"key")] == [b"0"]
 
 
 @pytest.mark.parametrize(("reverse", "intact"), [(False, VALUES[:20]), (True, VALUES[:20:-1])])
