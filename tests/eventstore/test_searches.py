@@ -143,9 +143,9 @@ def test_a_damaged_index_is_rebuilt_while_reads_scan(store, pages, monkeypatch):
         raise DamagedIndex("a wrong checksum")
 
     fill(store)
-    discards = spy(monkeypatch, KeyIndex, "discard", str)
+    discards = spy(monkeypatch, KeyIndex, "_discard", str)
     with monkeypatch.context() as patch:
-        patch.setattr(KeyIndex, "find", damaged)
+        patch.setattr(KeyIndex, "_find", damaged)
         assert len(list(store.read_all(types=["rare"]))) == 100
     await_index(store)
     pages.clear()
