@@ -563,16 +563,6 @@ class KeyIndex:
             kept = self.entries(key, MAX_VERSION, 1, reverse=True)
         return Truncation(key, kept[0].offset) if kept and kept != oldest else None
 
-    def version_at(self, key: bytes, offset: int) -> int:
-        """The version of the first record of ``key`` that is not before ``offset``. If there is
-        none, the version of the next record."""
-        # Asked first, or a record that another thread adds meanwhile would count as earlier.
-        newest = self.newest(key)
-        found = self.entries(key, 0, 1, min_offset=offset)
-        if found:
-            return found[0].version
-        return 0 if newest is None else newest.version + 1
-
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> Sequence[bytes]:
         """Up to ``limit`` keys that begin with ``prefix``, after the key ``after``, sorted. All
         records of a key may be deleted."""

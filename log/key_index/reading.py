@@ -20,6 +20,7 @@ An *entry* of the key index leads from one version of a key to the offset of its
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, starmap
+from operator import itemgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
@@ -63,6 +64,7 @@ _STEP_BYTES: Final = 256 * 1024
 """One step of a :class:`PageReader` ends at either limit."""
 
 NO_VERSION: Final = -1
+_OFFSET: Final = itemgetter(1)
 
 
 class _Part(NamedTuple):
@@ -290,7 +292,7 @@ class PageReader:
         self.count = 0
         self._entries = entries
         self._found: Stored = {}
-        self._offsets = [entry.offset for entry in entries]
+        self._offsets = list(map(_OFFSET, entries))
         self.size_bytes = self._parsed_bytes = 0
 
     @property
@@ -325,17 +327,19 @@ class PageReader:
         return self.is_complete
 
     def _add_records(self) -> None:
-        found = self._found
+        found, records, size_bytes = self._found, self.records, self.size_bytes
+        count = len(records)
         for version, offset, _ in self._entries[self.count : self.count + len(found)]:
             record = found.get(offset)
-            if not isinstance(record, tuple) or self.size_bytes >= PAGE_BYTES:
-                return
+            if not isinstance(record, tuple) or size_bytes >= PAGE_BYTES:
+                break
             encoded, _, timestamp_ms, stored_version = record
             if version != stored_version and version != NO_VERSION:
                 record = encoded, offset, timestamp_ms, version  # older than the key index
-            self.records.append(record)
-            self.size_bytes += len(encoded)
-            self.count += 1
+            records.append(record)
+            size_bytes += len(encoded)
+        self.count += len(records) - count
+        self.size_bytes = size_bytes
 
     def _add_from_batches(self) -> None:
         stored, places = self._split_batches(self._found)

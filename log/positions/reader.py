@@ -5,8 +5,9 @@ reads the whole batch, whose own checksum decides.
 """
 
 from bisect import bisect_right
-from collections.abc import Sequence
-from operator import attrgetter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
+from operator import attrgetter, itemgetter, sub
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -37,10 +38,14 @@ from quorumlog.log.reading.reader import batch_of
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.segment import DATA_START, MIN_LOCATED_BYTES, Located, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentFiles
-from quorumlog.ports import File
+from quorumlog.ports import File, read_each
 from quorumlog.runtime.cached_reads import WouldBlock
 
 Found = dict[int, EncodedRecord | Batch]
+_Fields = tuple[int, int, int, int]
+"""Of a row: the byte position and the size of its record or batch, the time and the version."""
+_Place = tuple[int, int]
+_PLACE: Final = itemgetter(0, 1)
 
 _MAX_FOUND_BYTES: Final = 256 * 1024
 """A call takes no further record at this size, and no read for several records is larger."""
@@ -172,58 +177,94 @@ def _read(
     room_bytes: int,
 ) -> int:
     """Add the next records while they are ``readable``. Returns the remaining room."""
-    read_rows, read_data, unpack = file.read_at, opened.file.read_at, ROW_FIELDS.unpack_from
-    base_offset, seed, end = located.offsets.start, located.seed, located.end
-    is_plain = opened.header.key is None  # otherwise only a whole batch is authenticated
-    first, count = len(found), len(offsets)
-    batch: Batch | None = None
-    while first < count and offsets[first] in readable:
-        stop = first + 1
-        while (
-            stop < count
-            and abs(offsets[stop] - offsets[stop - 1]) <= _NEAR_OFFSETS
-            and offsets[stop] in readable
-        ):
-            stop += 1
-        near, first = offsets[first:stop], stop
-        low, high = (near[0], near[-1]) if near[0] <= near[-1] else (near[-1], near[0])
-        rows_bytes = (high + 1 - low) * ROW_BYTES
-        rows = read_rows(HEAD_BYTES + (low - base_offset) * ROW_BYTES, rows_bytes)
-        if len(rows) < rows_bytes:
-            raise _BadRow
+    unread = list(takewhile(readable.__contains__, offsets[len(found) :]))
+    while unread and room_bytes > 0:
+        count, are_near = _next_group(unread)
+        group, unread = unread[:count], unread[count:]
+        numbers = [offset - located.offsets.start for offset in group]
         begin, data = 0, b""
-        if low < high:
-            if _fill_their_batches(rows, len(near)):
-                return 0
-            begin, data = _read_together(opened.file, rows, len(near), end)
-        for offset in near:
-            at = (offset - low) * ROW_BYTES
-            row = rows[at : at + ROW_BYTES]
-            position, size, timestamp_ms, version = unpack(row)
-            if batch is not None and batch.header.base_offset <= offset < batch.header.next_offset:
-                found[offset] = batch
-                continue
-            if room_bytes <= 0:
-                return 0
-            if not DATA_START < position + size <= end or size > _MAX_STORED_BYTES:
+        if are_near:
+            low, high = min(numbers), max(numbers)
+            all_rows = file.read_at(HEAD_BYTES + low * ROW_BYTES, (high + 1 - low) * ROW_BYTES)
+            if len(all_rows) < (high + 1 - low) * ROW_BYTES:
                 raise _BadRow
-            at = position - begin
-            if data:
-                stored = data[at : at + size]
-                room_bytes -= size
-            else:
-                stored = read_data(position, size)
-                room_bytes -= size + _READ_BYTES
-            if version == WHOLE_BATCH and crc32c(row, seed) == INTACT_CRC:
-                batch = _whole_batch(opened, position, stored, offset)
-                if batch.header.flags & TRANSACTIONAL:
-                    return 0  # only `batches_at` hides aborted records
-                found[offset] = batch
-            elif is_plain and crc32c(row, crc32c(stored, seed + offset & CRC_BITS)) == INTACT_CRC:
-                found[offset] = stored, offset, timestamp_ms, version
-            else:
+            if _fill_their_batches(all_rows, count):
+                return 0
+            begin, data = _read_together(opened.file, all_rows, count, located.end)
+            starts = [(number - low) * ROW_BYTES for number in numbers]
+            rows = [all_rows[start : start + ROW_BYTES] for start in starts]
+        else:
+            rows = read_each(file, [(HEAD_BYTES + it * ROW_BYTES, ROW_BYTES) for it in numbers])
+            if min(map(len, rows)) < ROW_BYTES:
                 raise _BadRow
+        fields = list(map(ROW_FIELDS.unpack_from, rows))
+        places, room_bytes = _places(fields, located.end, room_bytes, 0 if data else _READ_BYTES)
+        if data:
+            parts = [data[position - begin : position - begin + size] for position, size in places]
+        else:
+            parts = read_each(opened.file, places)
+        stored = dict(zip(places, parts, strict=True))
+        if not _add(opened, located.seed, zip(group, rows, fields, strict=True), stored, found):
+            return 0
     return room_bytes
+
+
+def _next_group(offsets: Sequence[int]) -> tuple[int, bool]:
+    """How many of the first offsets are read together, and whether their rows are near each other.
+    Otherwise each has reads of its own."""
+    distances = list(map(abs, map(sub, offsets[1:], offsets)))
+    near_count = len(list(takewhile(_NEAR_OFFSETS.__ge__, distances)))
+    if near_count:
+        return near_count + 1, True
+    far_count = len(list(takewhile(_NEAR_OFFSETS.__lt__, distances)))
+    is_last_far = far_count == len(distances)
+    return min(far_count + is_last_far, _MAX_FOUND_BYTES // _READ_BYTES), False
+
+
+def _places(
+    fields: Sequence[_Fields], end: int, room_bytes: int, read_bytes: int
+) -> tuple[list[_Place], int]:
+    """The places that the first rows name, each once, and the room after them. The rows are not
+    verified yet. Each place costs ``read_bytes`` more than its size."""
+    places = []
+    for place in dict.fromkeys(map(_PLACE, fields)):
+        position, size = place
+        if room_bytes <= 0 or not DATA_START < position + size <= end or size > _MAX_STORED_BYTES:
+            break
+        places.append(place)
+        room_bytes -= size + read_bytes
+    if not places:
+        raise _BadRow
+    return places, room_bytes
+
+
+def _add(
+    opened: OpenSegment,
+    seed: int,
+    rows: Iterable[tuple[int, bytes, _Fields]],
+    stored: Mapping[_Place, bytes],
+    found: Found,
+) -> bool:
+    """Verify the rows with what is ``stored`` at their places, and add their records. Returns
+    whether it has added all."""
+    is_plain = opened.header.key is None  # otherwise only a whole batch is authenticated
+    batch: Batch | None = None
+    for offset, row, (position, size, timestamp_ms, version) in rows:
+        data = stored.get((position, size))
+        if batch is not None and batch.header.base_offset <= offset < batch.header.next_offset:
+            found[offset] = batch
+        elif data is None:
+            return False
+        elif version == WHOLE_BATCH and crc32c(row, seed) == INTACT_CRC:
+            batch = _whole_batch(opened, position, data, offset)
+            if batch.header.flags & TRANSACTIONAL:
+                return False  # only `batches_at` hides aborted records
+            found[offset] = batch
+        elif is_plain and crc32c(row, crc32c(data, seed + offset & CRC_BITS)) == INTACT_CRC:
+            found[offset] = data, offset, timestamp_ms, version
+        else:
+            raise _BadRow
+    return True
 
 
 def _fill_their_batches(rows: bytes, count: int) -> bool:

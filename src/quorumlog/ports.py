@@ -49,6 +49,13 @@ class Readable(Protocol):
     def read_at(self, position: int, size_bytes: int) -> bytes: ...
 
 
+def read_each(file: Readable, places: Sequence[tuple[int, int]]) -> list[bytes]:
+    """``file.read_at`` for each position and size. There is at least one. A file for which that
+    takes several layers has a method ``read_each``, which passes them once."""
+    read_all: Callable[..., list[bytes]] | None = getattr(file, "read_each", None)
+    return read_all(places) if read_all else [file.read_at(*place) for place in places]
+
+
 class File(Protocol):
     """An open file. All calls block, and raise ``OSError`` as the kernel reports it."""
 

@@ -4,12 +4,15 @@ import errno
 import fcntl
 import os
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from quorumlog.ports import Disk
+from quorumlog.ports import Disk, read_each
+from quorumlog.runtime.cached_reads import CacheUnknown, cached
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
@@ -33,6 +36,11 @@ def test_written_data_is_read_at_its_position(place: tuple[Disk, str]) -> None:
     assert file.read_at(0, 100) == b"\0\0\0abcdefghi"
     assert file.read_at(4, 2) == b"bc"
     assert file.read_at(50, 10) == b""
+    places = [(4, 2), (0, 4), (10, 5), (50, 10)]
+    assert read_each(file, places) == [b"bc", b"\0\0\0a", b"hi", b""]
+    for some in (places[:2], places):
+        with suppress(CacheUnknown):
+            assert cached(partial(read_each, file, some)) == read_each(file, some)
     assert file.size_bytes() == 12
     file.close()
 

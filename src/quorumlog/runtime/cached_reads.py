@@ -8,7 +8,7 @@ import errno
 import io
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from quorumlog.signal_handlers import reraise_interruption
@@ -93,3 +93,20 @@ def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> byt
     if got < size_bytes and byte_position + got < os.fstat(descriptor).st_size:
         raise WouldBlock
     return data
+
+
+def read_each_cached(descriptor: int, places: Sequence[tuple[int, int]]) -> list[bytes]:
+    """:func:`read_page_cache` for each byte position and size."""
+    sizes = [size_bytes for _, size_bytes in places]
+    if _NO_WAIT is not None and max(sizes) <= _MAX_COPIED_BYTES:
+        buffers = list(map(bytearray, sizes))
+        try:
+            got = [
+                os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
+                for buffer, (byte_position, _) in zip(buffers, places, strict=True)
+            ]
+            if got == sizes:
+                return list(map(bytes, buffers))
+        except OSError as error:
+            reraise_interruption(error)
+    return [read_page_cache(descriptor, *place) for place in places]

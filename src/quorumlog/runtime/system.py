@@ -19,7 +19,13 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
 from quorumlog.runtime import unpatched
-from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, may_block, read_page_cache
+from quorumlog.runtime.cached_reads import (
+    CacheUnknown,
+    WouldBlock,
+    may_block,
+    read_each_cached,
+    read_page_cache,
+)
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer
 
@@ -103,12 +109,17 @@ class SystemFile:
             got += len(data)
         return b"".join(parts)
 
-    def read_unless_cold(self, byte_position: int, size_bytes: int) -> bytes:
-        """As ``read_at``, but raise WouldBlock if the page cache is known to lack the bytes."""
+    def read_each(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
+        if not may_block():
+            return read_each_cached(self._descriptor, places)
+        return [self.read_at(byte_position, size_bytes) for byte_position, size_bytes in places]
+
+    def read_unless_cold(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
+        """As ``read_each``, but raise WouldBlock if the page cache is known to lack the bytes."""
         try:
-            return read_page_cache(self._descriptor, byte_position, size_bytes)
+            return read_each_cached(self._descriptor, places)
         except CacheUnknown:
-            return self.read_at(byte_position, size_bytes)
+            return self.read_each(places)
 
     def write_at(self, byte_position: int, buffers: Sequence[Buffer]) -> None:
         if len(buffers) > _MAX_BUFFERS:

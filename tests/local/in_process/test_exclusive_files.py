@@ -42,7 +42,7 @@ def test_files_beyond_the_budget_are_closed_and_opened_again(disk):
 
 
 def test_a_read_without_locks_does_not_return_the_bytes_of_a_file_that_has_got_its_descriptor(disk):
-    file, read = file_with(disk, "one", b"one"), system.read_page_cache
+    file, read = file_with(disk, "one", b"one"), system.read_each_cached
 
     def replace_and_read(*arguments):
         disk.give_back()
@@ -50,7 +50,7 @@ def test_a_read_without_locks_does_not_return_the_bytes_of_a_file_that_has_got_i
         return read(*arguments)
 
     assert without_locks(lambda: file.read_at(0, 3)) == b"one"
-    with patch.object(system, "read_page_cache", replace_and_read), pytest.raises(WouldBlock):
+    with patch.object(system, "read_each_cached", replace_and_read), pytest.raises(WouldBlock):
         without_locks(lambda: file.read_at(0, 3))
 
 

@@ -385,7 +385,7 @@ class _File:
 
     def read_at(self, byte_position: int, size_bytes: int) -> bytes:
         if avoids_locks():
-            return self._read_unlocked(byte_position, size_bytes)
+            return self._read_unlocked([(byte_position, size_bytes)])[0]
         if not (may_block() or self._disk.has_lost_files):
             # This read waits for nothing, so it may keep the mutex, which is faster than `with`.
             with self._mutex:
@@ -393,13 +393,19 @@ class _File:
         with self as file:
             return file.read_at(byte_position, size_bytes)
 
-    def _read_unlocked(self, byte_position: int, size_bytes: int) -> bytes:
+    def read_each(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
+        if avoids_locks():
+            return self._read_unlocked(places)
+        with self as file:
+            return file.read_each(places)
+
+    def _read_unlocked(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
         """Read without a lock. ``system_file`` changes before its descriptor is closed, so the
         bytes are those of this file if it is the same afterwards."""
         file = self.system_file
         if file is not None and not self._disk.has_lost_files:
             try:
-                data = file.read_unless_cold(byte_position, size_bytes)
+                data = file.read_unless_cold(places)
                 if file is self.system_file:
                     return data
             except OSError as error:
