@@ -378,15 +378,17 @@ class KeyIndex:
             return
         key = command.key
         offset = max(command.before_offset, self.start_offset)
+        added = [entry for entry_key, entry in changes.entries if entry_key == key]
         stored = self._store.entries(key, offset, 0, 1, reverse=False)
-        added = (
-            entry
-            for entry_key, entry in changes.entries
-            if entry_key == key and entry.offset >= offset
-        )
-        first = next(chain(stored, added), None)
-        if first is not None and first.version > changes.first_versions.get(key, 0):
-            changes.first_versions[key] = first.version
+        first = next((entry for entry in chain(stored, added) if entry.offset >= offset), None)
+        if first is not None:
+            version = first.version
+        else:
+            # A repair has lost the records that were to stay. The others are still deleted.
+            newest = added[-1] if added else self._store.newest(key, self.start_offset)
+            version = 0 if newest is None else newest.version + 1
+        if version > changes.first_versions.get(key, 0):
+            changes.first_versions[key] = version
 
     def _counted(self, key: bytes, offset: int, newest: dict[bytes, int]) -> int:
         """The version for the next record of ``key``, which is at ``offset``."""

@@ -29,6 +29,12 @@ def opened(kind, path):
             yield client.event_store("hotel")
 
 
+def repair_without_lost_event(path):
+    for segment in path.rglob("*.log"):
+        segment.write_bytes(segment.read_bytes().replace(b"checked-in", b"checked-\0\0"))
+    succeed([], "log", "repair", str(path), "--yes")
+
+
 @pytest.fixture(params=["bare", "directory"])
 def store(request, tmp_path, caplog):
     with opened(request.param, tmp_path) as store:
@@ -38,9 +44,7 @@ def store(request, tmp_path, caplog):
             store.append("filler", *(NewEvent("x" * 1000, "noted") for _ in range(20)))
         list(store.list_streams())
     runs = {path: path.read_bytes() for path in tmp_path.rglob("*.run")}
-    for segment in tmp_path.rglob("*.log"):
-        segment.write_bytes(segment.read_bytes().replace(b"checked-in", b"checked-\0\0"))
-    succeed([], "log", "repair", str(tmp_path), "--yes")
+    repair_without_lost_event(tmp_path)
     for path, content in runs.items():
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(content)
@@ -71,3 +75,20 @@ def test_the_lost_event_is_not_found(store):
 
 def test_the_lost_event_has_no_version(store):
     assert store.version("room") == 0
+
+
+@pytest.mark.parametrize("step_bytes", [1, 1 << 20])
+def test_truncated_events_do_not_return_if_the_others_are_lost(step_bytes, tmp_path, monkeypatch):
+    monkeypatch.setattr("quorumlog.log.key_index.index._STEP_BYTES", step_bytes)
+    with opened("bare", tmp_path) as store:
+        for event in (NewEvent("booked", "noted"), NewEvent("paid", "noted"), LOST):
+            store.append("room", event)
+        store.truncate("room", 2)
+    repair_without_lost_event(tmp_path)
+    for count in range(2):
+        with opened("bare", tmp_path) as store:
+            room = store.load("room")
+            assert [event.data for event in room.events] == ["left"] * count
+            store.append("room", NewEvent("left", "noted"), expected=room.version)
+        for run in tmp_path.glob("*.run"):
+            run.unlink()

@@ -19,7 +19,7 @@ from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import AddressedConnector, MessageT, PeekKey, Stream
+from quorumlog.client.transport import AddressedConnector, MessageT, ReadKeyNow, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
@@ -64,7 +64,7 @@ class ClientLink(Link):
         is_leaving: the client is closing, and waits for the node to end the connection.
         has_sent: set by each frame. ``directory/connector.py`` then starts the timer that resumes
             the node's process if that is suspended.
-        peek_key: set by a node in this process, for ``LocalConnector.peek_key``.
+        read_key_now: set by a node in this process, for ``LocalConnector.read_key_now``.
     """
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class ClientLink(Link):
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the store"
         self.is_leaving = False
-        self.peek_key: PeekKey | None = None
+        self.read_key_now: ReadKeyNow | None = None
         self.has_sent = asyncio.Event()
         self._unsent: dict[int, bytes] = {}
         """The frames that wait for the connection, by call. A call that is cancelled before then
@@ -240,13 +240,13 @@ class LocalConnector(AddressedConnector):
             raise outcome
         return response_type.FromString(outcome)
 
-    def peek_key(
+    def read_key_now(
         self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
     ) -> "RecordPage | None":
         link = self._link
-        if link is None or link.peek_key is None:
+        if link is None or link.read_key_now is None:
             return None
-        return link.peek_key(topic, partition, topic_id, read, seen)
+        return link.read_key_now(topic, partition, topic_id, read, seen)
 
     def _call_directly(self, call: int, payload: bytes, timeout_s: float) -> "Outcome":
         link = self._link

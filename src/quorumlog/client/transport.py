@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
 
-PeekKey = Callable[[str, int, "TopicId", "KeyRead", Sequence[int]], "RecordPage | None"]
-"""As :meth:`AddressedConnector.peek_key`."""
+ReadKeyNow = Callable[[str, int, "TopicId", "KeyRead", Sequence[int]], "RecordPage | None"]
+"""As :meth:`AddressedConnector.read_key_now`."""
 
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
 TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
@@ -165,7 +165,7 @@ class AddressedConnector:
     back_up: "BackUp | None" = None
     """Implements ``client.backup``. That needs the code of a node, which no client imports."""
 
-    def peek_key(
+    def read_key_now(
         self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
     ) -> "RecordPage | None":
         """Answer ``read`` in the calling thread, from the memory of a node in this process. None:

@@ -52,7 +52,7 @@ def test_only_a_node_that_may_write_replaces_a_missing_file(path, monkeypatch):
 
 def test_a_load_takes_one_thread_if_the_page_cache_is_unknown(path, monkeypatch):
     monkeypatch.setattr(cached_reads, "_NO_WAIT", None)
-    monkeypatch.setattr(LocalConnector, "peek_key", lambda *_: None)
+    monkeypatch.setattr(LocalConnector, "read_key_now", lambda *_: None)
     with quorumlog.connect(path, exclusive=True) as client:
         store = client.event_store("e")
         numbers(store, 0)

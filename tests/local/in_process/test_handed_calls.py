@@ -30,7 +30,7 @@ from support.waiting import wait_for
 @pytest.fixture(params=["memory:", "memory:handed", "file:{}?exclusive=1"])
 def client(request, tmp_path, monkeypatch):
     """Its loads are handed over, as those of streams that are not in memory."""
-    monkeypatch.setattr(LocalConnector, "peek_key", lambda *_: None)
+    monkeypatch.setattr(LocalConnector, "read_key_now", lambda *_: None)
     with quorumlog.connect(request.param.format(tmp_path / "data")) as client:
         yield client
 

@@ -66,7 +66,7 @@ class AsyncTopicLog:
         self._client = client
         self._seen = SeenOffsets()
         self._keyed = client._keyed_calls
-        self._peek_key = client._nodes.peek_key
+        self._read_key_now = client._nodes.read_key_now
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id = checked_id
@@ -94,8 +94,8 @@ class AsyncTopicLog:
         topic_id = parse_topic_id(await self._open())
         checked_offset(read.version, "start_version")
         calls, seen, page = self._keyed.reads, self._seen.highest(), None
-        if self._peek_key is not None and not is_in_loop():
-            page = self._peek_key(self._topic, EVENT_PARTITION, topic_id, read, seen)
+        if self._read_key_now is not None and not is_in_loop():
+            page = self._read_key_now(self._topic, EVENT_PARTITION, topic_id, read, seen)
         if page is None:
             if not calls.limits_bytes and read.version == 0:  # the sizes are not known yet
                 read = read._replace(max_records=min(read.max_records, FIRST_PAGE_RECORDS))

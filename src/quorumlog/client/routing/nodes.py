@@ -107,7 +107,9 @@ class Nodes:
         """``Routes`` sets this once there is a second node to turn to."""
         self.advises_in_python = True
         """False if the errors go to a user of the command line or of another protocol."""
-        self.peek_key = connector.peek_key if isinstance(connector, AddressedConnector) else None
+        self.read_key_now = (
+            connector.read_key_now if isinstance(connector, AddressedConnector) else None
+        )
         self._servers = tuple(servers)
         self._connector = connector
         self._rng = rng

@@ -149,7 +149,7 @@ class InProcessNode:
                 # The watch knows the node's run: the record of this start, with a count of the
                 # requests that may change data. An older copy of the files lacks that state.
                 store.own_run = opened.watch
-            link.peek_key = session.peek_key
+            link.read_key_now = session.read_key_now
             _connect(session, link, client_loop)
             await session.ended.wait()
         finally:
@@ -241,10 +241,10 @@ class _CheckedSession(Session):
         else:
             self._give_up(self._opened)
 
-    def peek_key(
+    def read_key_now(
         self, topic: str, partition: int, topic_id: TopicId, read: KeyRead, seen: Sequence[int]
     ) -> RecordPage | None:
-        """Implement ``AddressedConnector.peek_key`` for a node that has the lock of a directory.
+        """Implement ``AddressedConnector.read_key_now`` for a node that has locked its directory.
         This runs in the program's thread (docs/design/embedded.md). Raises HistoryLost."""
         node = self._opened.node
         has_rules = not node.services.gate.is_open or node.services.tenants.rates.are_set

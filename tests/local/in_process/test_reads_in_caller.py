@@ -85,7 +85,7 @@ def during_next_read(monkeypatch, action):
 
 @contextmanager
 def handled_at(place, handler):
-    """Call ``handler`` as a signal would, at one place of a peek. Yields whether it was called."""
+    """Call ``handler`` as a signal would, at one place of a read. Yields whether it was called."""
     places, called, frames = count(), [], []
 
     def profile(frame, event, argument):
@@ -146,14 +146,14 @@ def test_an_event_is_not_seen_before_its_commit(client, store, node, monkeypatch
     (index,) = node.core.controller.key_indexes.values()
     seen, append = [], LedPartition.append
 
-    def append_and_peek(led, draft):
+    def append_and_read(led, draft):
         outcome = append(led, draft)
         index.follow_log()
         seen.extend(read_page_now(index, KeyRead(b"s")).records)
         return outcome
 
     client._background.run(index.catch_up())
-    once(monkeypatch, LedPartition, "append", append_and_peek)
+    once(monkeypatch, LedPartition, "append", append_and_read)
     store.append("s", NewEvent(3, "Counted"))
     assert [version for _, _, _, version in seen] == [0, 1, 2]
 
