@@ -440,10 +440,10 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         reader = self._reader(self._log._open_chunks(), begin)
         return complete_items(self._read_versioned(reader, stop, follow))
 
-    async def _open_reader(self, start: Start) -> "AsyncRecordReader":
-        """A reader of all records from ``start`` on. For event stores."""
+    async def _open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
+        """A reader of all records from ``start`` on, or of those of ``key``. For event stores."""
         start = argument(start)
-        chunks = self._log._open_chunks()
+        chunks = self._log._open_chunks(key)
         find = partial(self._log._offset_of_start, start, chunks.end_offset)
         # Only a time has to be searched on the disk.
         begin = await self._run_read(find) if isinstance(start, datetime) else find()

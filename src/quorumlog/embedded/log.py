@@ -447,8 +447,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         begin, stop = checked_range(first, end, log_range, follow=follow, reverse=False)
         return self._decoded(self._read_versioned(self._open_reader(begin), stop, follow))
 
-    def _open_reader(self, start: Start) -> "RecordReader":
-        """Read records with their versions. For :mod:`quorumlog.eventstore`.
+    def _open_reader(self, start: Start, key: bytes | None = None) -> "RecordReader":
+        """Read records with their versions, all or those of ``key``. For event stores.
 
         Raises:
             OffsetOutOfRange: ``start`` is an offset that the log does not have.
@@ -456,7 +456,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """
         from quorumlog.embedded.record_reader import RecordReader
 
-        chunks = self._open_chunks()
+        chunks = self._open_chunks(key)
         return RecordReader(
             chunks,
             self._offset_of_start(start, chunks.end_offset),
@@ -476,11 +476,11 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         begin, _ = checked_range(start, None, log_range, follow=True, reverse=False)
         return begin
 
-    def _open_chunks(self) -> "Chunks":
+    def _open_chunks(self, key: bytes | None = None) -> "Chunks":
         """For :mod:`quorumlog.embedded.aio`, which waits for new records in another way."""
         from quorumlog.embedded.record_reader import Chunks
 
-        return Chunks(self._log, self._require_keyed(), self.end_offset)
+        return Chunks(self._log, self._require_keyed(), self.end_offset, key)
 
     def read(
         self,

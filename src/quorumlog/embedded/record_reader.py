@@ -83,14 +83,20 @@ class Chunks:
     It does not know where the reader is. So a read that is cancelled can be repeated.
     """
 
-    def __init__(self, log: Log, keyed: KeyedLog, end_offset: Offset) -> None:
-        """``end_offset`` is the end of the log when the reader is opened."""
+    def __init__(
+        self, log: Log, keyed: KeyedLog, end_offset: Offset, key: bytes | None = None
+    ) -> None:
+        """``end_offset`` is the end of the log when the reader is opened. ``key`` is for the
+        released ``open_reader``: event stores filter for themselves."""
         self._log = log
         self._keyed = keyed
         self.end_offset = end_offset
         self.wanted: ReadFilter | None = None
         """Set by ``filter_by`` of the reader."""
         self.searcher: Searcher | None = None
+        self._key = key
+        if key is not None:
+            self.searcher = Searcher(Search([[Selector(key)]], end_offset))
 
     def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
         """Records from ``place`` on, and the place after them. ``limit`` is the end of the log.
@@ -101,9 +107,12 @@ class Chunks:
             OffsetOutOfRange: the records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
-        if self.searcher is not None:
-            return self._search(self.searcher, place, limit)
-        return self._scan(place, limit)
+        if self.searcher is None:
+            return self._scan(place, limit)
+        records, place = self._search(self.searcher, place, limit)
+        if self._key is not None:
+            records = [record for record in records if record.key == self._key]
+        return records, place
 
     def _search(
         self, searcher: Searcher, place: Place, limit: int
