@@ -20,7 +20,7 @@ from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.protocol.shared_directory import is_served
+from quorumlog.protocol.shared_directory import NODE_LOCK_NAME, is_served
 from quorumlog.runtime.system import SystemDisk
 from support import store_program
 from support.command_line import succeed
@@ -268,8 +268,14 @@ class DirectoryLife(Life):
         (self.data / "quorumlog.toml").write_text("".join(lines))
 
     def close(self):
+        """A client waits only some seconds for its node, which changes files until it ends."""
+
+        def has_ended():
+            is_locked = SystemDisk().is_locked(str(self.data / NODE_LOCK_NAME))
+            return not (is_locked or is_served(str(self.data)))
+
         super().close()
-        wait_for("the end of a shared node", lambda: not is_served(str(self.data)), WAIT_S)
+        wait_for("the end of the node", has_ended, WAIT_S)
 
     def share(self):
         self.close()
