@@ -223,8 +223,8 @@ class ScannedStore:
         """Delete the stream of the oldest event, and wait until that has left the log."""
         owner, oldest = self._owner, next(filter(self.history.is_live, self.history.rows))
         self.delete(oldest.stream)
-        for _ in range(3):
-            self.append(150)  # seals the segment
+        for _ in range(4):
+            self.append(150)  # seals the segment, also with compression
         self.history.note("scavenged")
 
         def is_gone():
