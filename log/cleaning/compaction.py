@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Closed, DiskFull, StorageError
+from quorumlog.errors import Closed, DiskFull, InvalidArgument, StorageError
 from quorumlog.log.cleaning.compaction_pass import CompactionContext, OnRemoved, Pass, Totals
 from quorumlog.log.cleaning.compaction_plan import (
     Compaction,
@@ -96,6 +96,7 @@ class Compactor:
         )
         self._finished_to = Offset(0)
         self._full_at = Offset(0)
+        self._was_full = False
 
     @property
     def settings(self) -> Compaction:
@@ -148,11 +149,18 @@ class Compactor:
                 plan = plan_now(segments, log.commit_floor, clock.wall_ms(), self._full_at)
                 if plan is None:
                     return
+                full_at = self._full_at
                 report = self._run(plan, segments, lambda: None, retention)
                 if not report.is_complete:
                     raise Closed("the log was closed during its compaction")
-                if report.cleaned_to >= plan.goal:
+                if report.cleaned_to >= plan.goal and not self._was_full:
                     return
+                if report.cleaned_to in (full_at, plan.goal):
+                    # Truncations take no offset, so the next pass cannot begin among them.
+                    raise InvalidArgument(
+                        "the log has more consecutive truncations than one pass can handle: open "
+                        "it with a larger map_bytes in its `Compaction`"
+                    )
 
     @contextmanager
     def _disk_errors(self) -> Iterator[None]:
@@ -220,6 +228,7 @@ class Compactor:
         try:
             run.clean()
             self._finished_to = run.cleaned_to
+            self._was_full = run.is_map_full
             self._full_at = run.cleaned_to if run.cleaned_to < plan.goal else Offset(0)
             run.join(self._segment_bytes, retention)
             is_complete = True

@@ -136,6 +136,7 @@ class Pass:
             most_keys += ready[-1].next_index - ready[0].first_index
         self._keys = KeyMap(map_bytes, most_keys)
         self.cleaned_to = plan.goal
+        self.is_map_full = False
         self.totals = Totals()
 
     def clean(self) -> None:
@@ -199,7 +200,7 @@ class Pass:
                     if self._keeps_history and not is_tombstone:
                         continue
                     if not self._keys.put(key, offset):
-                        self.cleaned_to = offset
+                        self.cleaned_to, self.is_map_full = offset, True
                         return False
             except InvalidBatch as error:
                 raise _damaged(info, header, error) from error
@@ -215,7 +216,7 @@ class Pass:
         key, offset = truncation
         if self._keys.put(key, max(offset, self._keys.newest(key))):
             return True
-        self.cleaned_to = batch.header.base_offset
+        self.cleaned_to, self.is_map_full = batch.header.base_offset, True
         return False
 
     def _has_to_visit(self, info: SegmentInfo) -> bool:

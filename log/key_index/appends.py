@@ -17,9 +17,9 @@ from functools import partial
 from itertools import chain
 
 from quorumlog.errors import (
-    CodecUnavailable,
     ConditionFailed,
     FailedCondition,
+    IndexOutOfRange,
     OffsetOutOfRange,
     RecordIdReused,
     StorageError,
@@ -29,7 +29,7 @@ from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.records import decode_records, parse_body
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.reading import NO_VERSION, PageReader, decode_versioned
+from quorumlog.log.key_index.reading import NO_VERSION, decode_versioned
 from quorumlog.log.key_index.recent import Newest, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.key_index.versions import keyed_records, with_versions
@@ -182,12 +182,13 @@ class KeyedAppends:
         """An entry without its record would refuse every version that a writer can have read."""
         if entry is None or self.recent.is_recent(entry.offset):
             return
-        page = PageReader([entry])
+        log = self.recent.log
         try:
-            page.read_all(self.recent.log.records_at)
-        except (OffsetOutOfRange, StorageError, CodecUnavailable):
+            # A repair gives up whole batches, so the header tells.
+            header = next(log.headers(log.index_of_offset(entry.offset)))
+        except (OffsetOutOfRange, IndexOutOfRange, StorageError):
             return  # a read of the key reports that, or finds the record in the bucket
-        if not page.records and not self._index.may_lack_record(entry.offset, stamp):
+        if header.kind is Kind.GAP and not self._index.may_lack_record(entry.offset, stamp):
             raise IndexBehind
 
     def repeated(self, draft: Draft, known: KnownRecordId, batch: Batch) -> Appended | None:

@@ -266,7 +266,8 @@ class MemoryKeyStore:
     def clear(self) -> None:
         self._covered = NOTHING_COVERED
         self._entries: dict[bytes, list[Entry]] = {}
-        """Of each key, both versions and offsets increase."""
+        """Of each key, both versions and offsets increase. Other threads may be reading a list, so
+        one that loses entries is replaced."""
         self._keys: list[bytes] = []
         """The keys of ``_entries``, sorted."""
         self._record_ids: dict[bytes, Offset] = {}
@@ -353,10 +354,12 @@ class MemoryKeyStore:
             if entries is None:
                 entries = self._entries[key] = []
                 insort(self._keys, key)
-            while entries and entries[-1].version >= entry.version:
+            if entries and entries[-1].version >= entry.version:
                 # All records of the key were deleted, and its versions begin again.
-                entries.pop()
-            entries.append(entry)
+                count = bisect_left(entries, entry.version, key=_version_of)
+                self._entries[key] = [*entries[:count], entry]
+            else:
+                entries.append(entry)
             self._keys_at[entry.offset] = key
             _extend(self._key_offsets.setdefault(key, []), [entry.offset])
         for label, offsets in changes.labels.items():
@@ -368,7 +371,8 @@ class MemoryKeyStore:
                 self._deleted.update(
                     (entry.offset, covered.last_index) for entry in entries[:count]
                 )
-            del entries[:count]
+            if count:
+                self._entries[key] = entries[count:]
         if self._tracks_deleted:
             self._holes.update(dict.fromkeys(changes.holes, covered.last_index))
         self._record_ids.update(changes.record_ids)
@@ -377,8 +381,9 @@ class MemoryKeyStore:
     def forget_compacted(self, removals: Removals) -> None:
         for key, last_offset in removals.last_offsets.items():
             entries = self._entries.get(key, [])
-            del entries[: bisect_left(entries, last_offset + 1, key=_offset_of)]
-            if not entries and self._entries.pop(key, None) is not None:
+            if kept := entries[bisect_left(entries, last_offset + 1, key=_offset_of) :]:
+                self._entries[key] = kept
+            elif self._entries.pop(key, None) is not None:
                 del self._keys[bisect_left(self._keys, key)]
         for record_id, offset in removals.record_ids:
             if self._record_ids.get(record_id) == offset:
@@ -402,10 +407,11 @@ class MemoryKeyStore:
         }
 
     def forget_before(self, start_offset: int) -> None:
-        for key, entries in list(self._entries.items()):
-            del entries[: bisect_left(entries, start_offset, key=_offset_of)]
-            if not entries:
-                del self._entries[key]
+        self._entries = {
+            key: kept
+            for key, entries in self._entries.items()
+            if (kept := entries[bisect_left(entries, start_offset, key=_offset_of) :])
+        }
         self._keys = [key for key in self._keys if key in self._entries]
         self._record_ids = {
             record_id: offset

@@ -46,6 +46,7 @@ def test_deleted_events_leave_the_segments_and_the_journals_of_busy_nodes(tmp_pa
         writer.start()
         try:
             while not any("journal" in str(path) for path in files_with(tmp_path, b"secret")):
+                assert writer.is_alive()
                 store.append("gone", NewEvent("secret", "noted"))
             store.delete("gone")
             assert "is scavenged" in succeed(cluster.servers, "topic", "scavenge", "s")

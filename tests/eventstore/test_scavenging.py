@@ -248,3 +248,20 @@ def test_other_topics_are_refused_with_advice():
                 client.scavenge_topic(name)
         with pytest.raises(quorumlog.UnknownTopic):
             client.scavenge_topic("missing")
+
+
+@pytest.mark.parametrize("has_later_event", [False, True])
+def test_too_many_consecutive_truncations_for_the_key_map_are_reported(has_later_event, tmp_path):
+    names = [f"cart-{number}" for number in range(300)]
+    small = quorumlog.Compaction(map_bytes=4096)
+    with quorumlog.open_event_store(tmp_path, compaction=small, fsync="never") as store:
+        store.append_batch((name, NewEvent(it, "t")) for name in names for it in ("old", "new"))
+        for name in names:
+            store.truncate(name, 1)
+        if has_later_event:
+            store.append("later", NewEvent("new", "t"))
+        with pytest.raises(quorumlog.InvalidArgument, match="larger map_bytes"):
+            store.scavenge()
+    with quorumlog.open_event_store(tmp_path, compaction=quorumlog.Compaction()) as store:
+        store.scavenge()
+        assert {event.data for event in store.read_all()} == {"new"}

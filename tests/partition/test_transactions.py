@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.access.callers import LOCAL_CALLER
+from quorumlog.admin import scavenging
 from quorumlog.api.log_service import LogService
 from quorumlog.errors import (
     InvalidArgument,
@@ -32,6 +33,7 @@ from quorumlog.partition.transactions import (
 )
 from quorumlog.partition.values import At, Latest
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_batches import batches_in
@@ -267,3 +269,15 @@ async def test_kafka_consumers_get_their_isolation_level_and_reach_the_end(versi
         assert one.transactions.aborted.end_of_hole(1) == 21
         assert len(records_in(await fetch(1, 0))) == 20
         assert [await listed(wire, level, timestamp=2000) for level in (0, 1)] == [1, -1]
+
+
+@simulated
+async def test_a_request_to_scavenge_does_not_omit_a_deletion_behind_an_open_transaction():
+    async with writing(cleanup="compact") as (brokers, one, _):
+        led = brokers.broker.led("t", 0)
+        await one.send(b"x")
+        await led.append(Draft.of(encode_body([RecordData(None, b"k")]), 1))
+        with pytest.raises(Unavailable, match="transaction is open in t/0 from offset 0"):
+            await scavenging.begin(brokers.broker, "t", 0, ANY_TOPIC)
+        await one.end(COMMIT)
+        assert (await scavenging.begin(brokers.broker, "t", 0, ANY_TOPIC)).before_offset >= 2

@@ -164,7 +164,7 @@ async def test_a_request_finds_a_last_truncation_that_has_left_the_disk(truncate
         await store.alter(local_retention_ms=1000)
         await store.add(1, "kept")
         if truncates:
-            await store.broker.truncate_key("t", 0, b"gone", 5)
+            await store.broker.keyed.find("t", 0).truncate(b"gone", 5)
         last_index = store.replica().log.last_index
         await asyncio.sleep(60)
         assert store.replica().log.start_index > last_index

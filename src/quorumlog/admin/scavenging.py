@@ -19,6 +19,7 @@ from quorumlog.metadata.levels import LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.metadata.state import MetadataState, names_of
 from quorumlog.partition.compaction_state import CompactionState
 from quorumlog.partition.leader import LedPartition
+from quorumlog.partition.uploaded import wait_until_stable
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
@@ -26,6 +27,7 @@ from quorumlog.runtime.scheduler import Work
 from quorumlog.types import Index, Offset
 
 _COMMIT_TIMEOUT_S: Final = 10.0
+_TRANSACTION_WAIT_S: Final = 1.0
 _READ_BYTES: Final = 64 * 1024
 
 
@@ -56,6 +58,7 @@ async def begin(broker: Broker, topic: str, partition: int, topic_id: TopicId) -
     if not await catch_up(broker):
         raise Unavailable(f"the settings of topic {topic!r} cannot be confirmed: try again")
     await led.read_barrier()
+    await _await_transactions(led, topic, partition)
     end, applied = Offset(led.readable[1]), led.replica.applied_index
     cleanup = _checked_cleanup(broker.metadata, topic, partition, led)
     if end > _ordered_to(led):
@@ -84,6 +87,18 @@ async def progress(
         return Progress(in_bucket=True)
     catalog = led.machine.catalog
     return Progress(former_folders=catalog.erasure.former_folders if catalog else ())
+
+
+async def _await_transactions(led: LedPartition, topic: str, partition: int) -> None:
+    """Compaction ends at the first open transaction, and a deletion may be behind that."""
+    end = led.replica.high_watermark.value
+    await wait_until_stable(led.replica, end - 1, _TRANSACTION_WAIT_S)
+    _, stable_offset = led.readable
+    if stable_offset < end:
+        raise Unavailable(
+            f"a Kafka transaction is open in {topic}/{partition} from offset {stable_offset} on: "
+            "try again when it has ended"
+        )
 
 
 def _checked_cleanup(metadata: MetadataState, name: str, partition: int, led: LedPartition) -> str:

@@ -111,7 +111,7 @@ class ReconcileLoop:
             except InvariantViolation:
                 raise
             except (QuorumlogError, OSError) as error:
-                name = type(reconciler).__name__
+                name = "not created" if reconciler is None else type(reconciler).__name__
                 _log.warning("reconciler_retried", reconciler=name, error=str(error))
                 await asyncio.sleep(_RETRY_S)
                 self._triggered.set()

@@ -131,9 +131,10 @@ class KeyedLog:
         self._is_stopped = self._is_closed = False
         self._index = new_index(log, store)
         self._index.open()
-        now_s = monotonic()
-        if self._index.successor is not None or self._index.has_expired_entries(now_s):
-            self._index.maintain(now_s)  # one step, because a short program ends before the thread
+        # One step, because a short program ends before the thread begins.
+        if self._index.successor is not None:
+            self._index.maintain(monotonic())
+        self.drop_expired()
         self._recent = RecentKeys(log, self._index)
         self._appends = KeyedAppends(self._recent, compression_level)
         commits.keyed = self._appends
@@ -414,9 +415,15 @@ class KeyedLog:
         if self._is_closed:
             raise Closed("the log is closed")
 
-    def drop_removed(self) -> None:
-        """Remove the keys of expired and compacted records from the files of the index, as far as
-        that is due. A short program ends before the thread does it."""
+    def drop_expired(self) -> None:
+        """Tell the index where the log begins, if that is due. A small index drops the expired keys
+        at once. A larger one needs a purge, which takes as long as the index is large."""
+        now_s = monotonic()
+        if self._index.successor is None and self._index.has_expired_entries(now_s):
+            self._index.maintain(now_s)
+
+    def finish_maintenance(self) -> None:
+        """Do all merges and purges that are due. A short program ends before the thread has."""
         index = self._index
         while index.successor is None and index.needs_maintenance(now_s := monotonic()):
             index.maintain(now_s)

@@ -596,15 +596,16 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             self._maintenance = self._maintenance or create_maintenance(self._cleaning)
             report = self._waking(self._maintenance.run_once)
             if self._keyed is not None:
-                self._keyed.drop_removed()
+                self._keyed.drop_expired()
         self.last_housekeeping = report
         return report
 
     def _scavenge(self) -> None:
         """For ``EventStore.scavenge``."""
-        self._require_keyed()
+        keyed = self._require_keyed()
         with self._maintenance_mutex:
             self._waking(self._cleaning.scavenge)
+        keyed.finish_maintenance()
 
     def close(self) -> None:
         """Make everything durable and close the log. Reads that follow it end.

@@ -467,7 +467,7 @@ class AsyncEventStore:
 
         It may read the whole store, so call it once after many deletions. ``STREAM_DELETED`` events
         stay. In a topic, this needs cleanup ``scavenge``, and raises as ``scavenge_topic`` of the
-        client does.
+        client does. Use that for a timeout: a replica with a full disk cannot finish.
         """
         await self._log._scavenge()
 

@@ -5,7 +5,7 @@ offset. Event stores need it to read a stream, and to append only at an expected
 
 The index is not replicated. Each replica derives it from its log, and builds it again if it is
 damaged. Its *store* on disk follows the committed batches in the background, and has those through
-``covered_index``. The leader also keeps the keys of the later batches in memory (``KeyedAppends``),
+``covered_index``. The leader also keeps the keys of the later batches in memory (``RecentKeys``),
 so that it can check an append without waiting for the store.
 
 ``control/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.

@@ -143,7 +143,7 @@ class KeyedPartition:
         if draft.record_count > _BULK_RECORDS:
             await defer(Work.BULK_WRITE)
             self._check_unchanged()
-        # Retention and cleaning have spared the earlier attempts up to this state.
+        # The removals up to this state have spared the earlier attempts.
         spared: _Removed | None = None
         while True:
             try:
@@ -165,8 +165,8 @@ class KeyedPartition:
                 earlier = await self._earlier(draft, known)
                 if earlier is not None:
                     return earlier
-            except MayBeForgotten:
-                spared = await self._spared(draft, admission)
+            except MayBeForgotten as doubt:
+                spared = await self._spared(draft, doubt.since)
             self._check_unchanged()
         ack = await self._partitions.append_records(led, prepared.draft, fencing_token, checkpoint)
         if led.replica.is_alone:
@@ -338,23 +338,22 @@ class KeyedPartition:
             if removed != spared:
                 admission.check_remembered(max(removed))
 
-    async def _spared(self, draft: Draft, admission: Admission | None) -> _Removed:
-        """The present removals, if they cannot have removed an earlier attempt of ``draft``.
-        Otherwise raise MayBeForgotten.
+    async def _spared(self, draft: Draft, since: int) -> _Removed:
+        """The present removals, if they cannot have removed an attempt of ``draft`` from the offset
+        ``since`` on. Otherwise raise MayBeForgotten.
 
-        Every removal takes the oldest records of a key. Scavenging also keeps the newest one.
+        Scavenging removes only deleted records, and never the newest one of a key. The index does
+        not show what compaction has removed: a replica can still have an older record than that.
         """
         removed = self._removed()
-        since = 0 if admission is None else admission.since or 0
-        was_only_scavenged = since >= max(removed.start_offset, removed.compacted_to)
+        # An attempt has stored all its records or none. Of several with one id, the last counts.
         keys = [each.key for each in ParsedAppend(draft, None).records if each.record_id]
-        for key in keys[:1]:  # an attempt has stored all its records, or none
-            oldest = await self.index.ask(partial(self.index.recent.index.entries, key, 0, 1))
-            if oldest and oldest[0].offset <= since:
-                return removed
-            if was_only_scavenged and (not oldest or oldest[0].version == 0):
-                return removed
-        raise MayBeForgotten
+        if not keys or since < max(removed.start_offset, removed.compacted_to):
+            raise MayBeForgotten(since)
+        oldest = await self.index.ask(partial(self.index.recent.index.entries, keys[-1], 0, 1))
+        if oldest and oldest[0].version > 0 and oldest[0].offset > since:
+            raise MayBeForgotten(since)
+        return removed
 
 
 async def _acks(

@@ -20,6 +20,10 @@ class MayBeForgotten(Exception):
     """The leader cannot tell whether an earlier attempt has taken effect, so it has not carried out
     this one. It reports that in its response, because callers repeat a call that fails."""
 
+    def __init__(self, since: int) -> None:
+        super().__init__(since)
+        self.since = since
+
 
 def forgotten_outcome(remedy: str = "") -> OutcomeUnknown:
     """The error that a program gets after :class:`MayBeForgotten`, and again for each retry."""
@@ -83,4 +87,4 @@ class Admission(NamedTuple):
             remembered_from: the leader knows the ids of all records from this offset on.
         """
         if self.since is not None and self.since < remembered_from:
-            raise MayBeForgotten
+            raise MayBeForgotten(self.since)

@@ -25,6 +25,7 @@ from quorumlog import (
     WrongExpectedVersion,
 )
 from quorumlog.api.writing import write_attempts
+from quorumlog.cleaning.local_compaction import LocalCompactionReconciler
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.eventstore import NewEvent
 from quorumlog.partition.leader import LedPartition
@@ -673,3 +674,67 @@ def test_an_append_is_repeated_after_scavenging_that_has_spared_its_stream(fate)
             assert types.count("paid") == (not is_removed)
 
     in_cluster(test, 1)
+
+
+def test_a_retry_is_refused_after_the_last_event_with_its_id_was_scavenged():
+    async def test(cluster, client):
+        async def remove():
+            await other.delete("b")
+            await other.scavenge()
+
+        await client.create_topic("shop", config={"key_index": True, "cleanup": "scavenge"})
+        other, paid = client.event_store("shop"), NewEvent("", "paid", id=uuid4())
+        async with new_client(cluster, "patient", timeout_s=60) as patient:
+            store = patient.event_store("shop")
+            await store.append("cart", NewEvent("", "earlier"))
+            LossyCalls(patient).lose_response("AppendKeyed", remove)
+            with pytest.raises(OutcomeUnknown, match="no longer knows"):
+                await store.append_batch([("a", paid), ("b", paid)])
+        assert len(await other.load("a")) == 1
+
+    in_cluster(test, 1)
+
+
+@pytest.mark.long
+def test_a_retry_is_refused_by_a_leader_that_has_caught_up_from_a_compacted_log(monkeypatch):
+    """It still has an older record of the key, although it never got that of the first attempt."""
+    slow, step = [], LocalCompactionReconciler._step
+
+    async def step_unless_slow(self, partition, work):
+        return work.replica not in slow and await step(self, partition, work)
+
+    async def test(cluster, client):
+        async def compact_and_move():
+            await client.append_keyed("keyed", [RecordData(b"newer", b"k")])
+            await asyncio.sleep(30)
+            await lead(cluster, client, "keyed", follower)
+            values = [each.value async for each in client.read_key("keyed", b"k")]
+            assert values == [b"first", b"newer"]
+
+        config = {"key_index": True, **COMPACTING, "max_compaction_lag_ms": 3000}
+        await client.create_topic("keyed", cleanup="compact", config=config)
+        async with new_client(cluster, "patient", timeout_s=100) as patient:
+            for value, key in ((b"first", b"k"), (b"1", b"other"), (b"2", b"other")):
+                await patient.append_keyed("keyed", [RecordData(value, key)])
+            await asyncio.sleep(0.3)
+            follower = other_than(cluster, leader_of(cluster, "keyed"))
+            slow.append(follower.host.replicas[cluster.metadata.partition("keyed", 0).group])
+            cluster.isolate(follower, 20)
+            LossyCalls(patient).lose_response("AppendKeyed", compact_and_move)
+            with pytest.raises(OutcomeUnknown, match="no longer knows"):
+                await patient.append_keyed("keyed", [RecordData(b"once", b"k")])
+
+    monkeypatch.setattr(LocalCompactionReconciler, "_step", step_unless_slow)
+    in_cluster(test, 3)
+
+
+@on_nodes(3)
+async def test_an_idle_subscription_with_a_short_timeout_follows_a_new_leader(cluster, client):
+    store = client.event_store("shop")
+    await store.append("cart", NewEvent(0, "counted"))
+    async with new_client(cluster, "impatient", timeout_s=3) as impatient:
+        waiting = asyncio.ensure_future(impatient.event_store("shop").wait_for(1))
+        await asyncio.sleep(4)
+        await lead(cluster, client, "shop", other_than(cluster, leader_of(cluster, "shop")))
+        await store.append("cart", NewEvent(1, "counted"))
+        assert (await waiting).data == 1

@@ -22,6 +22,7 @@ from quorumlog.errors import (
     InvalidBatch,
     RecordIdReused,
 )
+from quorumlog.eventstore import EventStore
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import check_records, encode_body, encode_record, encode_versions
@@ -684,7 +685,7 @@ def test_an_append_is_recognized_as_long_as_a_record_with_an_id_is_left(tmp_path
         assert log.append_keyed(records[:1]) == (3, (2,), False)
 
 
-@pytest.mark.parametrize("by", ["housekeep", "opening", "thread"])
+@pytest.mark.parametrize("by", ["housekeep", "opening", "scavenge", "thread"])
 def test_expired_keys_leave_the_files_of_the_index(by, tmp_path, monkeypatch) -> None:
     def has_expired_key() -> bool:
         with suppress(FileNotFoundError):
@@ -694,7 +695,7 @@ def test_expired_keys_leave_the_files_of_the_index(by, tmp_path, monkeypatch) ->
     with quorumlog.open(tmp_path, key_index=True) as log:
         log.append_keyed([(b"expired", b"")])
         # A flush rewrites a small index. A larger one needs a purge.
-        others = range(1 if by == "opening" else 3000)
+        others = range(3000 if by in ("scavenge", "thread") else 1)
         log.append_keyed([(b"%032d" % number, b"") for number in others])
         count = len(list(log.list_keys()))
     assert has_expired_key()
@@ -704,6 +705,8 @@ def test_expired_keys_leave_the_files_of_the_index(by, tmp_path, monkeypatch) ->
         log.delete_before(1)
         if by == "housekeep":
             log.housekeep()
+        elif by == "scavenge":
+            EventStore(log).scavenge()
         elif by == "thread":
             wait_for("the purge", lambda: not has_expired_key())
     if by == "opening":

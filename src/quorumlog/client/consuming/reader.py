@@ -198,7 +198,7 @@ class PartitionReader(Generic[V]):
         self._searcher = None if options.events is None else options.events.searcher
         self._followers = None if options.events is None else options.events.followers
         self._polls = options.follow and self._followers is not None
-        """Followers serve no streams, so the reader waits for their records in a Fetch."""
+        """Followers do not serve Consume, so the reader waits for their records in a Fetch."""
         self._progress_s = 0.0
         self._silence_limit_s = min(
             SILENCE_LIMIT_S, max(SHORTEST_SILENCE_S, options.retry_timeout_s)
@@ -415,6 +415,9 @@ class PartitionReader(Generic[V]):
             self._enter(ReaderState.BACKING_OFF)
             if not self._failures:
                 backoff.reset()
+                if self.options.events is not None:
+                    # Its limit is that of a request, which can be shorter than a heartbeat.
+                    self._progress_s = self._clock.time()
             self._failures += 1
             fresh = backoff.fresh
             delay_s = backoff.next_s()

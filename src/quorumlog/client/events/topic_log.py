@@ -5,7 +5,7 @@ a client, so the same store works on a cluster. A stream of events is a key, and
 count the records of that key. All calls carry the id that the topic had at the first use, so a
 store never continues in another topic of the same name.
 
-``eventstore/ports.py`` describes the methods of both classes. An event store for threads reaches
+``eventstore/ports.py`` describes its methods. An event store for threads reaches
 them through ``client/blocking/topic_log.py``. The method ``event_store`` of both clients creates
 the log, and so does ``ConnectedTopicLog`` for the eventsourcing module.
 """
