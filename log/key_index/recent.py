@@ -194,7 +194,12 @@ class RecentKeys:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
             self._add_records(header.base_offset, records, assigned)
-        elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
+        elif header.kind is Kind.COMMAND and (truncation := truncation_of(batch.body)) is not None:
+            newest = self.newest(truncation.key, {})
+            if newest is not None and newest.offset < truncation.before_offset:
+                # A repair has lost the records that were to stay, so even the newest is deleted.
+                self.reset()
+                raise IndexBehind
             self._truncated_index = header.index
         # A gap, which replaces batches that compaction has removed, covers several indexes.
         self._known_index = Index(header.index + header.index_count - 1)

@@ -74,3 +74,21 @@ def test_an_append_can_be_repeated_after_its_first_record_has_expired(address):
             client.delete_before("t", 0, 1)
             again = client.append_keyed("t", records)
     assert again == (0, (0, 1), True)
+
+
+@pytest.mark.parametrize("is_scavenged", [False, True])
+def test_a_command_is_recognized_after_its_first_events_were_truncated(is_scavenged):
+    def close_books(state):
+        return [NewEvent(each, "noted") for each in ("closed", "reported", "opened")]
+
+    with quorumlog.open_event_store(None) as store:
+        books = store.aggregates(list, lambda state, event: [*state, event.data], version=1)
+        store.append("books", NewEvent("earlier", "noted"))
+        first = books.execute("books", close_books, command_id="2026").appended
+        store.truncate("books", first.version)
+        if is_scavenged:
+            store.scavenge()
+        for decide in (close_books, lambda state: NewEvent("other", "noted")):
+            again = books.execute("books", decide, command_id="2026")
+            assert (again.state, again.appended) == (["opened"], first._replace(is_duplicate=True))
+        assert not books.execute("books", close_books, command_id="2027").appended.is_duplicate

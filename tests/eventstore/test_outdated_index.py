@@ -85,10 +85,9 @@ def test_truncated_events_do_not_return_if_the_others_are_lost(step_bytes, tmp_p
             store.append("room", event)
         store.truncate("room", 2)
     repair_without_lost_event(tmp_path)
-    for count in range(2):
+    for count, version in enumerate((quorumlog.ABSENT, 0), 1):
         with opened("bare", tmp_path) as store:
-            room = store.load("room")
-            assert [event.data for event in room.events] == ["left"] * count
-            store.append("room", NewEvent("left", "noted"), expected=room.version)
+            store.append("room", NewEvent("left", "noted"), expected=version)
+            assert [event.data for event in store.load("room").events] == ["left"] * count
         for run in tmp_path.glob("*.run"):
             run.unlink()

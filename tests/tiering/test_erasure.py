@@ -478,3 +478,22 @@ async def test_the_late_removal_of_an_uncommitted_upload_spares_its_repetition(n
             bucket.objects.pop(name, None)
         records = await store.read(node=next_leader)
         assert sum(each.key == b"kept" for each in records) == 120
+
+
+@simulated
+async def test_a_request_names_a_damaged_object_and_ends_when_that_is_restored():
+    async with Store() as store:
+        await store.opened(cleanup="scavenge")
+        objects, name = store.bucket.objects, store.with_events_of("gone")[0]
+        intact = objects[name]
+        objects[name] = intact.replace(b"event of kept", b"event of kepT")
+        await store.delete_stream("gone")
+        offset, _ = await scavenging.begin(store.broker, "t", 0, ANY_TOPIC)
+        progress = partial(scavenging.progress, store.broker, "t", 0, ANY_TOPIC, offset)
+        await asyncio.sleep(ROUND_S)
+        with pytest.raises(Unavailable, match=f"{name} in the bucket is damaged"):
+            await progress()
+        objects[name] = intact
+        await asyncio.sleep(10 * ROUND_S)
+        assert not any(await progress())
+        assert store.with_events_of("gone") == []

@@ -219,7 +219,8 @@ class AppendedEvents(NamedTuple):
 
     Attributes:
         position: the position of the first event.
-        versions: the version of each event in its stream.
+        versions: the version of each event in its stream. -1: scavenging has removed the event
+            since an earlier call appended it.
         is_duplicate: an earlier call had appended these events, and this one appended nothing.
     """
 

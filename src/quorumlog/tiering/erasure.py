@@ -168,6 +168,8 @@ class PartitionErasure:
         self._hold_up = HoldUp(context.reader.storage)
         self._is_working = False
         self._due_s = 0.0
+        self._failure = ""
+        """Why the last attempt has failed in the bucket, or empty."""
         self._forgotten: tuple[Index, bool] | None = None
         """The last arguments of ``forget_deleted``."""
 
@@ -195,10 +197,13 @@ class PartitionErasure:
 
     def hurry(self, offset: int) -> bool:
         """Whether this leader has erased the deletions before ``offset``, except from late uploads.
-        Otherwise the next visit does not wait for the interval."""
+        Otherwise the next visit does not wait for the interval. Raises Unavailable while the
+        erasure fails, so that a caller does not wait for ever."""
         if self._leader is not None and self._leader.erased_to >= offset:
             return True
         self._due_s = 0.0
+        if self._failure:
+            raise Unavailable(f"the erasure in object storage fails: {self._failure}")
         return False
 
     def status(self, catalog: Catalog, cleanup: str) -> ErasureStatus | None:
@@ -222,14 +227,17 @@ class PartitionErasure:
                     if self._leader is not None:
                         await self._leader.work()
                     self._hold_up.end()
+                    self._failure = ""
                 except (NotLeader, OutcomeUnknown, IndexOutOfRange):
                     pass  # the leader has changed, or records have left the disk
                 except (Closed, Corrupt, LogFenced):
                     raise  # these concern the replica, and must not count as failures of the bucket
                 except (Unavailable, ConfigError, DiskFull) as error:
                     self._hold_up.note(error)
+                    self._failure = str(error)
                 except (StorageError, FileNotFoundError) as error:
                     context.reader.storage.failed(error)
+                    self._failure = str(error)
         finally:
             self._is_working = False
             self._due_s = context.host.clock.monotonic_s() + context.config.interval_s

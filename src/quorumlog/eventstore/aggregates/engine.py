@@ -72,6 +72,10 @@ _FIRST_DELAY_S: Final = 0.002
 _MAX_DELAY_S: Final = 0.2
 """The limit of the random pause after a conflict, which doubles from ``_FIRST_DELAY_S``."""
 
+_MAX_TRUNCATED_EVENTS: Final = 64
+"""A command is recognized by its remaining events if at most this many were truncated. Each costs
+every command on a truncated stream a hash."""
+
 _UUID_VERSION_AND_VARIANT_MASK: Final = 0xF << 76 | 0x3 << 62
 _UUID_VERSION_8_AND_VARIANT: Final = 0x8 << 76 | 0x2 << 62
 
@@ -200,7 +204,11 @@ class Engine(Generic[S]):
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
         """Read, decide and append, until there is no conflict or no attempt is left."""
         inputs = Inputs(command.arguments)
-        decision = self._decide(command, inputs, await self._states.current(key))
+        base = await self._states.current(key)
+        is_truncated = base is not None and base.first > 0
+        if is_truncated and (repeated := await self._partly_truncated(key, command)):
+            return repeated
+        decision = self._decide(command, inputs, base)
         conflicts = 0
         while decision.records:
             try:
@@ -346,7 +354,7 @@ class Engine(Generic[S]):
         """Return the result for a repeated command, or None if no command with this id has
         appended.
 
-        The log has no call that looks up an id. But an append checks ids before conditions. So this
+        Nodes before 0.8 cannot look up an id. But an append checks ids before conditions. So this
         sends a probe with the id of the first event, and a condition that is never met.
         """
         if command.id is None:
@@ -358,8 +366,29 @@ class Engine(Generic[S]):
             return None
         except RecordIdReused as error:
             position = error.offset
-        # The further events of that command follow the first, and have the next derived ids.
         first_version = await self._calls.result(self._store._reads.version_at(key, position))
+        return await self._duplicate(key, command, position, first_version)
+
+    async def _partly_truncated(self, key: bytes, command: Command) -> Aggregate[S] | None:
+        """As :meth:`_repeated`, if the stream begins with a later event of the command. The log
+        forgets the id of the first one when that is scavenged."""
+        if command.id is None:
+            return None
+        oldest = await self._calls.result(self._store._reads.first(key))
+        if oldest is None or oldest.value is None:
+            return None
+        oldest_id = Anchor.of(oldest).id
+        for number in range(1, min(oldest.version, _MAX_TRUNCATED_EVENTS) + 1):
+            if command.event_id(number) == oldest_id:
+                position, version = oldest.offset - number, oldest.version - number
+                return await self._duplicate(key, command, position, version)
+        return None
+
+    async def _duplicate(
+        self, key: bytes, command: Command, position: int, first_version: int
+    ) -> Aggregate[S]:
+        """The result for a repeated command whose first event has this position and version."""
+        # The further events of that command follow the first, and have the next derived ids.
         end_version = first_version + 1
         cursor = KeyCursor(key, first_version, is_whole=False)
         while page := await self._states.page(cursor):
