@@ -17,9 +17,9 @@ from quorumlog.errors import (
     ProtocolError,
 )
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
+from quorumlog.log.format.messages import parse_plain
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.page_slices import PageSlice, slices_of
-from quorumlog.log.format.records import parse_plain
 from quorumlog.partition.values import Fetch
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.runtime.scheduler import Work, defer_if_long

@@ -38,7 +38,8 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import decompress, inflate, shrink_like
 from quorumlog.log.format.kafka.work import WorkMeter, at_once
-from quorumlog.log.format.records import parse_body_as, parse_message
+from quorumlog.log.format.messages import parse_body_as
+from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.types import Offset
 

@@ -33,8 +33,8 @@ from quorumlog.log.format.batch import (
     without_holes,
 )
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, first_batches, method_of
+from quorumlog.log.format.messages import parse_plain
 from quorumlog.log.format.page import Joined, Page, pages_of
-from quorumlog.log.format.records import parse_plain
 from quorumlog.types import Buffer
 
 _MAX_JOINED_RECORDS: Final = 8

@@ -14,9 +14,10 @@ from google.protobuf.message import DecodeError
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
+from quorumlog.log.format.messages import parse_plain
 from quorumlog.log.format.page import Joined, Page
 from quorumlog.log.format.record_columns import RecordColumns
-from quorumlog.log.format.records import parse_plain, plain_body
+from quorumlog.log.format.records import plain_body
 
 SLICE_RECORDS: Final = 1000
 """So many records take about a millisecond to decode and encode."""

@@ -1,9 +1,7 @@
 """Encodes and decodes the records in the body of a batch.
 
 The body is the protobuf message ``quorumlog.log.v1.RecordBatch`` (``api/_pb/record.proto``), plain
-or in the form that the codec in the header says. Encoding joins the bytes directly, which takes a
-third of the time of building messages. Decoding handles the usual encodings directly
-(``quorumlog.log.format.record_cut``). Protobuf checks bodies, and decodes everything else.
+or in the form that the codec in the header says. The loops over its records are in ``loops/``.
 
 A body is a row of protobuf fields. Each is a tag of one byte, a size, and that many bytes:
 
@@ -23,48 +21,47 @@ records. It begins with the field ``offset_deltas``: the offset of each remainin
 """
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from datetime import datetime
-from functools import cache
 from itertools import islice
 from operator import ge
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.format.compression import decompress, require_codec
+from quorumlog.log.format.messages import (
+    message_classes,
+    not_sparse,
+    parse_body,
+    parse_plain,
+    parse_record,
+    wrong_count,
+)
 from quorumlog.log.format.record_cut import (
-    KEY_TAG,
     MAX_TIME_BYTES,
-    RECORD_TAG,
     TIME_TAG,
-    VALUE_TAG,
     Unusual,
     cut_field,
     cut_record,
-    cut_time,
 )
+from quorumlog.log.format.record_forms import STORED
 from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.scalars import as_bytes, event_time_in_ms
 from quorumlog.types import (
     MAX_RECORD_BYTES,
-    NO_HEADERS,
     Buffer,
     Record,
     RecordData,
     RecordLike,
-    timed_class,
-    with_event_time,
 )
 
 if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage
     from quorumlog.log._pb.record_pb2 import RecordBatch
 
-_View = TypeVar("_View", bound="Message")
 
 _SEVEN_BYTES: Final = struct.Struct("7B").pack
 
@@ -283,7 +280,7 @@ def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
     """
     if not records:
         return b""
-    batch, _, _ = _protobuf()
+    batch, _, _ = message_classes()
     deltas = batch(offset_deltas=[delta for delta, _ in records]).SerializeToString()
     return deltas + b"".join([encoded for _, encoded in records])
 
@@ -315,12 +312,12 @@ def check_records(
         body = decompress(body, codec, body_limit_bytes)
     batch = parse_body(body)
     if batch.offset_deltas:
-        raise _not_sparse()
+        raise not_sparse()
     if batch.key_versions:
         raise InvalidBatch("the body has key_versions, which only the leader may add")
     records = batch.records
     if len(records) != record_count:
-        raise _wrong_count(record_count, len(records))
+        raise wrong_count(record_count, len(records))
     if len(body) > limit_bytes:
         for record in records:
             size_bytes = record.ByteSize()
@@ -337,22 +334,20 @@ def byte_position_of_record(body: bytes, number: int) -> int:
 
 
 def decode_records(header: BatchHeader, body: Buffer, start: int = 0) -> Iterator[Record]:
-    """The records of a batch from offset ``start``, each decoded on demand.
-
-    Records in the encoding of :func:`encode_record`, without headers and with fields below 16 KiB,
-    are decoded directly. From the first other record on, protobuf decodes the rest.
-
-    The whole body is decompressed at once.
+    """The records of a batch from offset ``start``. The whole body is decompressed at once.
 
     Raises:
-        InvalidBatch: the body does not match its header. This may be raised after some records were
-            returned, so check the checksum of the body first (``check_body``).
+        InvalidBatch: the body does not match its header.
         CodecUnavailable: the library of the codec is not installed.
     """
-    data = bytes(decompress(body, header.codec))
+    deltas, data = plain_body(header, body)
+    parsed = loops.decoding.parse(bytes(data), len(deltas))
+    base_offset = header.base_offset
+    first = bisect_left(deltas, start - base_offset)
+    offsets: Sequence[int] = range(base_offset + first, header.next_offset)
     if header.flags & SPARSE:
-        return _decode_sparse(header, data, start)
-    return _decode_dense(header, data, start)
+        offsets = [base_offset + delta for delta in deltas[first:]]
+    return parsed.records(slice(first, None), offsets, [header.timestamp_ms] * len(offsets), STORED)
 
 
 def parse_records(
@@ -372,11 +367,6 @@ def parse_message(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], "Re
     """As :func:`parse_records`, with the message of the whole body."""
     deltas, data = plain_body(header, body)
     return deltas, parse_plain(bytes(data), len(deltas))
-
-
-def parse_plain(data: bytes, record_count: int) -> "RecordBatch":
-    """The message in one or several joined results of :func:`plain_body`. Raises InvalidBatch."""
-    return _parse_rest(data, range(record_count), 0)
 
 
 def plain_body(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], Buffer]:
@@ -417,22 +407,14 @@ def iterate_keyed(
                 return
             key, is_tombstone = _key_of(parse_record(data[content_at:end]))
         if number == len(deltas):
-            raise _wrong_count(number, number + 1)
+            raise wrong_count(number, number + 1)
         yield deltas[number], key, is_tombstone, data[at:end]
         at = end
         number += 1
     if number != len(deltas):
-        raise _wrong_count(len(deltas), number)
+        raise wrong_count(len(deltas), number)
 
 
-def time_of(record: "RecordMessage") -> int | None:
-    """The event time of a parsed record, or None if its producer gave none."""
-    return record.event_time_ms if record.HasField("event_time_ms") else None
-
-
-_new_record = tuple.__new__
-"""Creates a record without running the Python code of its constructor."""
-_TimedRecord = timed_class(Record)
 _DELTAS_TAG = 0x12
 
 
@@ -456,119 +438,12 @@ def _deltas_of(header: BatchHeader, data: bytes) -> tuple[Sequence[int], int]:
     return deltas, at
 
 
-def _decode_dense(header: BatchHeader, data: bytes, start: int) -> Iterator[Record]:
-    """The records of a dense body from offset ``start``. The code of ``cut_record`` is inline here,
-    because calls would take a quarter of the time."""
-    length = len(data)
-    offset: int = header.base_offset
-    timestamp_ms = header.timestamp_ms
-    end = 0
-    while end < length:
-        begin = end
-        try:
-            size = data[begin + 1]
-            at = begin + 2
-            if size > 0x7F:
-                high = data[at]
-                if high > 0x7F:
-                    raise Unusual
-                size += (high << 7) - 0x80
-                at += 1
-            end = at + size
-            key = value = None
-            tag = data[at] if size else 0
-            if tag == KEY_TAG:
-                size = data[at + 1]
-                at += 2
-                if size > 0x7F:
-                    # A longer varint gives at least 16 KiB here, which does not fit into the
-                    # record.
-                    size += (data[at] << 7) - 0x80
-                    at += 1
-                key = data[at : at + size]
-                at += size
-                tag = data[at] if at < end else 0
-            if tag == VALUE_TAG:
-                size = data[at + 1]
-                at += 2
-                if size > 0x7F:
-                    size += (data[at] << 7) - 0x80
-                    at += 1
-                value = data[at : at + size]
-                at += size
-            if end > length or data[begin] != RECORD_TAG:
-                raise Unusual
-            time_ms = None if at == end else cut_time(data[at:end])
-        except (Unusual, IndexError):
-            deltas = range(header.record_count)
-            yield from _decode_rest(
-                header, data[begin:], deltas, offset - header.base_offset, start
-            )
-            return
-        if offset >= start:
-            if time_ms is None:
-                yield _new_record(Record, (offset, value, key, NO_HEADERS, timestamp_ms))
-            else:
-                record = _new_record(_TimedRecord, (offset, value, key, NO_HEADERS, timestamp_ms))
-                record.event_time_ms = time_ms
-                yield record
-        offset += 1
-    if offset != header.next_offset:
-        raise _wrong_count(header.record_count, offset - header.base_offset)
-
-
-def _decode_sparse(header: BatchHeader, data: bytes, start: int) -> Iterator[Record]:
-    deltas, at = _deltas_of(header, data)
-    base_offset = header.base_offset
-    timestamp_ms = header.timestamp_ms
-    length = len(data)
-    number = 0
-    while at < length:
-        try:
-            end, key, value, time_ms = cut_record(data, at, length)
-        except (Unusual, IndexError):
-            yield from _decode_rest(header, data[at:], deltas, number, start)
-            return
-        if number == len(deltas):
-            raise _wrong_count(number, number + 1)
-        offset = base_offset + deltas[number]
-        if offset >= start:
-            record = _new_record(Record, (offset, value, key, NO_HEADERS, timestamp_ms))
-            yield record if time_ms is None else with_event_time(record, time_ms)
-        at = end
-        number += 1
-    if number != len(deltas):
-        raise _wrong_count(len(deltas), number)
-
-
-def _decode_rest(
-    header: BatchHeader, data: bytes, deltas: Sequence[int], number: int, start: int
-) -> Iterator[Record]:
-    """The records from the one with this ``number`` on, which are encoded in ``data``."""
-    records = _parse_rest(data, deltas, number).records
-    base_offset = header.base_offset
-    timestamp_ms = header.timestamp_ms
-    for delta, record in zip(deltas[number:], records, strict=True):
-        offset = base_offset + delta
-        if offset >= start:
-            value = record.value or (b"" if record.HasField("value") else None)
-            key = record.key or (b"" if record.HasField("key") else None)
-            headers = NO_HEADERS
-            items = record.headers
-            if items:
-                headers = MappingProxyType({item.key: item.value for item in items})
-            found = _new_record(Record, (offset, value, key, headers, timestamp_ms))
-            if record.HasField("event_time_ms"):
-                found = with_event_time(found, record.event_time_ms)
-            yield found
-
-
 def _keyed_rest(
     data: bytes, deltas: Sequence[int], number: int
 ) -> Iterator[tuple[int, bytes | None, bool, bytes]]:
-    """As :func:`_decode_rest`, with the results of ``iterate_keyed``. Data between records is
+    """The results of ``iterate_keyed`` from record ``number`` on. Data between records is
     dropped."""
-    records = _parse_rest(data, deltas, number).records
+    records = parse_plain(data, len(deltas) - number).records
     for delta, record in zip(deltas[number:], records, strict=True):
         yield delta, *_key_of(record), _field(b"\x0a", record.SerializeToString())
 
@@ -576,56 +451,3 @@ def _keyed_rest(
 def _key_of(record: "RecordMessage") -> tuple[bytes | None, bool]:
     """A record's key, and whether it is a tombstone."""
     return record.key if record.HasField("key") else None, not record.HasField("value")
-
-
-def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> "RecordBatch":
-    """The message in ``data``. It must have as many records as ``deltas`` from ``number`` on."""
-    batch = parse_body(data)
-    if batch.offset_deltas:
-        raise _not_sparse()
-    if number + len(batch.records) != len(deltas):
-        raise _wrong_count(len(deltas), number + len(batch.records))
-    return batch
-
-
-@cache
-def _protobuf() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception]]":
-    """The classes of a batch, of a record and of a parse error. They are imported when they are
-    first needed, because that takes longer than opening a log and appending."""
-    from google.protobuf.message import DecodeError
-
-    from quorumlog.log._pb import record_pb2
-
-    return record_pb2.RecordBatch, record_pb2.Record, DecodeError
-
-
-def parse_body(data: Buffer) -> "RecordBatch":
-    """The message in a plain body. Raises InvalidBatch."""
-    batch, _, _ = _protobuf()
-    return parse_body_as(batch, data)
-
-
-def parse_body_as(view: type[_View], data: Buffer) -> _View:
-    """As :func:`parse_body`, also for the cheaper views of a body in ``columns.proto``."""
-    _, _, undecodable = _protobuf()
-    try:
-        return view.FromString(bytes(data))
-    except undecodable as error:
-        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
-
-
-def parse_record(data: bytes) -> "RecordMessage":
-    """The message of one record. Raises InvalidBatch."""
-    _, record, undecodable = _protobuf()
-    try:
-        return record.FromString(data)
-    except undecodable as error:
-        raise InvalidBatch(f"a record is not an encoded Record: {error}") from error
-
-
-def _not_sparse() -> InvalidBatch:
-    return InvalidBatch("the body has offset deltas, but the batch is not sparse")
-
-
-def _wrong_count(expected: int, got: int) -> InvalidBatch:
-    return InvalidBatch(f"the batch header says {expected} records, but the body has {got}")

@@ -26,7 +26,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.records import decode_records, parse_body
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.reading import NO_VERSION, decode_versioned

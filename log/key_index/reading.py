@@ -28,7 +28,7 @@ from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
-from quorumlog.log.format.records import parse_body_as, parse_record
+from quorumlog.log.format.messages import parse_body_as, parse_record
 from quorumlog.types import (
     NO_HEADERS,
     PAGE_BYTES,

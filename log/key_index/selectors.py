@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.records import parse_body, parse_plain
+from quorumlog.log.format.messages import parse_body, parse_plain
 from quorumlog.types import VersionedRecord
 
 if TYPE_CHECKING:

@@ -19,7 +19,8 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
 from quorumlog.log.format.compression import decompress, shrink, shrink_like
-from quorumlog.log.format.records import encode_versions, parse_body
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import encode_versions
 from quorumlog.types import RECORD_ID as RECORD_ID
 from quorumlog.types import Buffer
 

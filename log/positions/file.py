@@ -42,7 +42,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header, verified_header
-from quorumlog.log.format.records import parse_body_as
+from quorumlog.log.format.messages import parse_body_as
 from quorumlog.log.format.runs import TIMESTAMP_AT, Run
 from quorumlog.log.key_index.reading import versions_by_record
 from quorumlog.log.segments.cipher import encrypted_size

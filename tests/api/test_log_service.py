@@ -24,7 +24,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import CODEC_ZSTD, Draft, iterate_batches
 from quorumlog.log.format.compression import compress
-from quorumlog.log.format.records import encode_body, encode_record, encode_sparse_body, parse_body
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import encode_body, encode_record, encode_sparse_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.brokers import Brokers

@@ -11,7 +11,8 @@ from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
 from quorumlog.arrow.record_arrays import decode
 from quorumlog.arrow.record_bounds import find_records
 from quorumlog.errors import InvalidArgument, InvalidBatch
-from quorumlog.log.format.records import encode_body, parse_body
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 
 _RECORDS: Final = (

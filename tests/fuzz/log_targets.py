@@ -25,6 +25,7 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress, decompress
+from quorumlog.log.format.messages import time_of
 from quorumlog.log.format.records import (
     decode_records,
     encode_body,
@@ -32,7 +33,6 @@ from quorumlog.log.format.records import (
     encode_sparse_body,
     iterate_keyed,
     parse_records,
-    time_of,
 )
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.store import Changes, Covered, DamagedIndex, Entry

@@ -13,7 +13,7 @@ from quorumlog.errors import (
     StaleFencingToken,
 )
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.format.records import parse_body
+from quorumlog.log.format.messages import parse_body
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables import commands

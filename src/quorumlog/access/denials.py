@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.records import parse_body
+from quorumlog.log.format.messages import parse_body
 from quorumlog.permissions.rules import DELETE, DESCRIBE, GROUP, MANAGE, READ, resource_of
 from quorumlog.protocol.group_keys import POSITION, topic_in
 from quorumlog.protocol.names import group_of_table

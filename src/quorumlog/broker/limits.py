@@ -19,7 +19,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.records import check_records, parse_body
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import check_records
 from quorumlog.protocol.table_limits import MAX_DELIVERY_BYTES
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_RECORD_BYTES
 

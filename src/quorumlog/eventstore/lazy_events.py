@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import _NOT_DECODED, CODEC, SCHEMA, SUBJECT, TYPE, Event
-from quorumlog.log.format.records import parse_record
+from quorumlog.log.format.messages import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
 from quorumlog.types import RECORD_ID, VersionedRecord
 

@@ -28,8 +28,8 @@ from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import Lane
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
+from quorumlog.log.format.messages import parse_record
 from quorumlog.log.format.page import pages_of
-from quorumlog.log.format.records import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, records_in
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of

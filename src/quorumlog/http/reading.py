@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Self
 
 from quorumlog.broker.following.tails import Source
 from quorumlog.broker.response_memory import UNCOUNTED_BYTES
-from quorumlog.client.consuming.consumed import LazyRecords
+from quorumlog.client.consuming.consumed import consumed_records
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
 from quorumlog.errors import (
@@ -192,7 +192,7 @@ class Reading:
                     slices = await _cut_now(fetched, stop)
                 del fetched
                 for part in slices:
-                    records: Iterator[ConsumedRecord] = LazyRecords.of(
+                    records: Iterator[ConsumedRecord] = consumed_records(
                         part.columns(), self._topic, partition
                     )
                     for number, record in enumerate(records):

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorumlog.client.consuming.consumed import LazyRecords
+from quorumlog.client.consuming.consumed import consumed_records
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format import page_slices
 from quorumlog.log.format.batch import join_batches
@@ -19,7 +19,7 @@ def read(batches, start, end, max_bytes):
             count = len(each.offsets)
             assert 0 < count <= page_slices.SLICE_RECORDS
             assert count == 1 or len(each.body) <= max_bytes + 3 * count  # with tags and lengths
-            yield from LazyRecords.of(each.columns(), "t", 0)
+            yield from consumed_records(each.columns(), "t", 0)
 
 
 def test_any_range_of_mixed_batches_has_the_records_of_each_batch(monkeypatch):

@@ -15,10 +15,10 @@ from quorumlog.client.consuming.consumed import (
 from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch
-from quorumlog.log.format.batch import Draft, join_batches
+from quorumlog.log.format.batch import Draft, Kind, iterate_batches, join_batches
 from quorumlog.log.format.compression import shrink
 from quorumlog.log.format.page import pages_of
-from quorumlog.log.format.records import encode_record
+from quorumlog.log.format.records import decode_records, encode_record
 from quorumlog.log.key_index import reading
 from quorumlog.log.key_index.reading import records_in
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
@@ -131,14 +131,14 @@ def test_a_batch_of_one_record_costs_no_call():
 
 
 @pytest.mark.parametrize("codec", [None, Codec(bytes, bytes)])
-def test_a_lone_batch_gives_the_records_and_positions_that_columns_give(logs, monkeypatch, codec):
+def test_each_record_of_a_lone_batch_comes_with_the_position_after_it(logs, codec):
     def decoded(data, start, end):
         items = [
             item
             for page in filter(None, pages_of(data, start, end))
             for item in RecordPage("t", 3, page, Position(start), codec).decode(start)
         ]
-        return [after for after, _ in items], with_times([record for _, record in items], 7)
+        return [after for after, _ in items], with_times([record for _, record in items], 5)
 
     empty = Draft.of(encode_record(RecordData(b"", b"")) + encode_record(RecordData(None)), 2)
     ranges = [(join_batches([empty.stamp(1, 1, 0, 0)]), 0, 2)]
@@ -148,8 +148,15 @@ def test_a_lone_batch_gives_the_records_and_positions_that_columns_give(logs, mo
             start = rng.randrange(batch.header.base_offset, batch.header.next_offset)
             end = rng.randint(start + 1, following.header.next_offset)
             ranges.append((join_batches([batch, following]), start, end))
-    with counted_calls() as calls:
-        one_by_one = [decoded(*each) for each in ranges]
-    assert calls["RecordPage._decode_few"] > 20
-    monkeypatch.setattr("quorumlog.client.consuming.record_pages._FEW_RECORDS", 0)
-    assert one_by_one == [decoded(*each) for each in ranges]
+    for data, start, end in ranges:
+        positions, records = decoded(data, start, end)
+        expected = [
+            record
+            for batch in iterate_batches(data)
+            if batch.header.kind is Kind.RECORDS
+            for record in decode_records(batch.header, batch.body, start)
+            if record.offset < end
+        ]
+        assert records == with_times(expected, 5)
+        bounds = pairwise([*(record.offset for record in expected), end])
+        assert all(a < after <= b for after, (a, b) in zip(positions, bounds, strict=True))

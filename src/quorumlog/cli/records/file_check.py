@@ -22,7 +22,8 @@ from quorumlog.files.importing.parts import InputFile
 from quorumlog.files.importing.rejects import bytes_of
 from quorumlog.files.importing.spool import Spool
 from quorumlog.files.rows import BadRow, Block, Excerpt, too_large
-from quorumlog.log.format.records import encode_record, parse_body, record_data
+from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.records import encode_record, record_data
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES, RecordData
 

@@ -4,14 +4,14 @@ import weakref
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import repeat, tee
-from operator import itemgetter, length_hint
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.record_forms import RecordForm
 from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.runtime import checks
 from quorumlog.signal_handlers import reraise_interruption
@@ -20,7 +20,6 @@ from quorumlog.types import (
     VersionedRecord,
     given_time_ms,
     subclassable,
-    timed_class,
     with_event_time,
 )
 
@@ -120,7 +119,7 @@ class ConsumedBatch(_Watchable, Generic[V]):
     def _records(self) -> Iterator[ConsumedRecord[V]]:
         shared = self._shared_records()
         if shared is None:
-            records = LazyRecords.of(self._columns(), self.topic, self.partition)
+            records = consumed_records(self._columns(), self.topic, self.partition)
         else:
             records = iter(shared)
         if self.codec is None:
@@ -193,50 +192,14 @@ class SharedRecords:
             columns = RecordColumns.of_page(self._page, self._page.start)
         except InvalidBatch:
             return (), [], 0
-        records = list(LazyRecords.of(columns, self._topic, self._partition))
+        records = list(consumed_records(columns, self._topic, self._partition))
         return columns.offsets, records, columns.end
 
 
-class LazyRecords(map):  # type: ignore[type-arg]  # `map` takes no argument at run time
-    """An iterator that creates each record when it is asked for, without running Python code.
-
-    A list of all records takes twice as long, because the garbage collector visits them. And no
-    signal handler can run between taking a record and returning it.
-    """
-
-    __slots__ = ("_offsets",)
-    _offsets: Iterator[int]
-
-    @classmethod
-    def of(cls, columns: "RecordColumns", topic: str, partition: int) -> Iterator[ConsumedRecord]:
-        offsets = iter(columns.offsets)
-        values, keys, headers, times = columns.fields()
-        fields = zip(
-            offsets,
-            values,
-            keys,
-            headers,
-            columns.timestamps_ms,
-            repeat(topic),
-            repeat(partition),
-        )
-        if not times:
-            records = cls(tuple.__new__, repeat(ConsumedRecord), fields)
-        elif None in times:
-            # Only some records have an event time. This is rare, and takes the slow way.
-            untimed = cls(tuple.__new__, repeat(ConsumedRecord), fields)
-            return iter(list(map(with_event_time, untimed, times)))
-        else:
-            # All records have an event time. It is an attribute outside of the tuple, so a second
-            # iterator over the same records sets it, just before each one is returned.
-            created, same = tee(map(tuple.__new__, repeat(timed_class(ConsumedRecord)), fields))
-            setting = map(setattr, same, repeat("event_time_ms"), times)
-            records = cls(itemgetter(0), zip(created, setting, strict=True))
-        records._offsets = offsets
-        return records
-
-    def __length_hint__(self) -> int:
-        return length_hint(self._offsets)
+def consumed_records(
+    columns: "RecordColumns", topic: str, partition: int
+) -> Iterator[ConsumedRecord]:
+    return columns.records(RecordForm(ConsumedRecord, (topic, partition)))
 
 
 def decoded_value(codec: Codec[V], record: ConsumedRecord, version: int) -> V:

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
-    LazyRecords,
     SharedRecords,
+    consumed_records,
     decoded_or_error,
     versions_for,
 )
@@ -20,16 +20,11 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log.format.page import Page
-from quorumlog.log.format.record_columns import RecordColumns, fields_of
-from quorumlog.log.format.records import parse_plain
+from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
-from quorumlog.types import V, with_event_time
+from quorumlog.types import V
 
 _COUNT: Final = attrgetter("count")
-_FEW_RECORDS: Final = 8
-"""Up to this number, the records of a batch are decoded faster one by one than as columns."""
-_new_record: Final = tuple.__new__
-"""Creates a record without running the Python code of its constructor."""
 
 
 class RecordPage(CursorPage[ConsumedRecord[V]]):
@@ -75,42 +70,15 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
 
     def decode(self, start: int) -> Items[ConsumedRecord[V]]:
         page, codec = self.page, self.codec
-        first = start if start > page.start else page.start
-        # The position after a record is the offset of the next one, so it passes removed offsets.
-        positions: Iterable[int]
-        records: Iterable[Any]
-        if self.count <= _FEW_RECORDS and page.is_plain and len(page.counts) == 1:
-            items, end = self._decode_few(first), self.end
-            if codec is None:
-                return iter(items)
-            positions, records = zip(*items, strict=True)
-        else:
-            columns = RecordColumns.of_page(page, first)
-            if not columns.offsets:
-                raise InvalidBatch(f"the batch at offset {start} has a body, but no record")
-            records, end = LazyRecords.of(columns, self.topic, self.partition), columns.end
-            positions = chain(columns.offsets[1:], [end])
+        columns = RecordColumns.of_page(page, start if start > page.start else page.start)
+        if not columns.offsets:
+            raise InvalidBatch(f"the batch at offset {start} has a body, but no record")
+        records: Iterable[Any] = consumed_records(columns, self.topic, self.partition)
         if codec is not None:
-            versions = versions_for(codec, page, start, end)
+            versions = versions_for(codec, page, start, columns.end)
             records = map(partial(decoded_or_error, codec, versions), records)
-        return zip(positions, records, strict=False)
-
-    def _decode_few(self, offset: int) -> list[tuple[int, Any]]:
-        """The records from ``offset`` on of a page with one plain batch, as most pages at the end
-        of a partition are. Each comes with the position after it."""
-        page = self.page
-        base_offset, count = page.base_offsets[0], page.counts[0]
-        messages = parse_plain(bytes(page.bodies[0]), count).records
-        items = []
-        while offset < self.end:
-            value, key, headers, time_ms = fields_of(messages[offset - base_offset])
-            fields = offset, value, key, headers, page.timestamps_ms[0], self.topic, self.partition
-            record = _new_record(ConsumedRecord, fields)
-            if time_ms is not None:
-                record = with_event_time(record, time_ms)
-            offset = offset + 1 if offset + 1 < base_offset + count else self.end
-            items.append((offset, record))
-        return items
+        # The position after a record is the offset of the next one, so it passes removed offsets.
+        return zip(chain(columns.offsets[1:], [columns.end]), records, strict=False)
 
     def batch_at(self, offset: int) -> tuple[ConsumedBatch[V], int]:
         """The records from ``offset`` to the end of their batch, and the position after them."""
@@ -158,7 +126,7 @@ class PagePart(NamedTuple):
 
     def record_runs(self) -> Iterator[Iterator[ConsumedRecord]]:
         for columns, count in self._columns():
-            yield islice(LazyRecords.of(columns, self.topic, self.partition), count)
+            yield islice(consumed_records(columns, self.topic, self.partition), count)
 
     def _columns(self) -> Iterator[tuple[RecordColumns, int]]:
         """The decoded batches, and how many of their records are before ``end``."""

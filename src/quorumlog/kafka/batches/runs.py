@@ -38,8 +38,8 @@ from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, are_portable_bodies
 from quorumlog.log.format.kafka.work import HEADER, RECORD, WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, ZSTD
+from quorumlog.log.format.messages import parse_body
 from quorumlog.log.format.record_columns import RecordColumns
-from quorumlog.log.format.records import parse_body
 from quorumlog.log.format.runs import (
     BASE_OFFSET_AT,
     BODY_CRC_AT,

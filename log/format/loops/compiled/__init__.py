@@ -1,0 +1,1 @@
+"""The loops in Cython. Their twins in ``plain/`` say what they do."""

@@ -1,0 +1,202 @@
+# Reads and writes bytes for the compiled loops, which include this file. No other file may use an
+# address of bytes: each function here checks its bounds first.
+
+cimport cython
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.mem cimport PyMem_Free, PyMem_Realloc
+from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.string cimport memcmp, memcpy
+
+cdef extern from *:
+    """
+    #define quorumlog_new_tuple(kind, arguments) \
+        PyTuple_Type.tp_new((PyTypeObject *) (kind), (arguments), NULL)
+    """
+    object quorumlog_new_tuple(type kind, tuple arguments)
+
+cdef enum:
+    MAX_SIZE_BYTES = 4  # of a varint that is a size: enough for 256 MiB
+    MAX_VARINT_BYTES = 9  # 63 bits, so that no number is negative
+    MAX_WRITER_BYTES = 1 << 30
+
+
+class Unusual(Exception):
+    """The input is invalid, or has a rare form. The loop leaves it to its plain twin."""
+
+
+# -- reading ---------------------------------------------------------------------------------------
+
+cdef struct Reader:
+    # The bytes `[at, end)` of an object, which the user must keep alive. A copy reads on its own.
+    const uint8_t* data
+    Py_ssize_t at
+    Py_ssize_t end
+
+
+cdef inline Reader reader_of(bytes data) except *:
+    cdef Py_ssize_t size = len(data)  # which refuses None
+    return Reader(<const uint8_t*> PyBytes_AS_STRING(data), 0, size)
+
+
+@cython.final
+@cython.internal
+cdef class Source:
+    """Holds any contiguous buffer, such as a memoryview, for as long as it is read."""
+
+    cdef Py_buffer view
+
+    def __cinit__(self, data):
+        PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
+
+    def __dealloc__(self):
+        PyBuffer_Release(&self.view)
+
+    cdef inline Reader reader(self) noexcept:
+        return Reader(<const uint8_t*> self.view.buf, 0, self.view.len)
+
+
+cdef inline Py_ssize_t size_of(Reader reader) noexcept:
+    return reader.end - reader.at
+
+
+cdef inline bint has_more(Reader reader) noexcept:
+    return reader.at < reader.end
+
+
+cdef inline int take_byte(Reader* reader) except -1:
+    if reader.at >= reader.end:
+        raise Unusual
+    reader.at += 1
+    return reader.data[reader.at - 1]
+
+
+cdef inline int64_t take_varint(Reader* reader, int max_bytes) except -1:
+    cdef int64_t number = 0, byte
+    cdef int count
+    for count in range(min(max_bytes, MAX_VARINT_BYTES)):
+        byte = take_byte(reader)
+        number |= (byte & 0x7F) << 7 * count
+        if byte < 0x80:
+            return number
+    raise Unusual
+
+
+cdef inline int take_part(Reader* reader, int64_t size, Reader* part) except -1:
+    """Let `part` read the next `size` bytes."""
+    if size < 0 or size > reader.end - reader.at:
+        raise Unusual
+    cdef Reader taken = Reader(reader.data, reader.at, reader.at + size)
+    reader.at += size
+    part[0] = taken
+    return 0
+
+
+cdef inline int take_sized(Reader* reader, Reader* part) except -1:
+    """Let `part` read the content of a protobuf field, whose tag was taken."""
+    return take_part(reader, take_varint(reader, MAX_SIZE_BYTES), part)
+
+
+cdef inline int64_t signed_of(int64_t zigzag) noexcept:
+    return (zigzag >> 1) ^ -(zigzag & 1)
+
+
+cdef inline bytes bytes_of(Reader reader):
+    return PyBytes_FromStringAndSize(<const char*> reader.data + reader.at, size_of(reader))
+
+
+cdef inline str text_of(Reader reader):
+    try:
+        return PyUnicode_DecodeUTF8(<const char*> reader.data + reader.at, size_of(reader), NULL)
+    except UnicodeDecodeError:
+        raise Unusual from None
+
+
+cdef inline int check_text(Reader reader) except -1:
+    """Raise Unusual unless the bytes are UTF-8."""
+    cdef uint8_t bits = 0
+    cdef Py_ssize_t at
+    for at in range(reader.at, reader.end):
+        bits |= reader.data[at]
+    if bits > 0x7F:
+        text_of(reader)
+    return 0
+
+
+cdef inline bint are_equal(Reader one, Reader other) noexcept:
+    if size_of(one) != size_of(other):
+        return False
+    return not has_more(one) or not memcmp(one.data + one.at, other.data + other.at, size_of(one))
+
+
+# -- writing ---------------------------------------------------------------------------------------
+
+cdef inline uint64_t zigzag_of(int64_t number) noexcept:
+    return (<uint64_t> number << 1) ^ <uint64_t> (number >> 63)
+
+
+cdef inline int varint_size(uint64_t number) noexcept:
+    cdef int size = 1
+    while number > 0x7F:
+        number >>= 7
+        size += 1
+    return size
+
+
+@cython.final
+@cython.internal
+cdef class Writer:
+    """Collects bytes, and grows as needed."""
+
+    cdef uint8_t* data
+    cdef Py_ssize_t size
+    cdef Py_ssize_t capacity
+
+    def __dealloc__(self):
+        PyMem_Free(self.data)
+
+    cdef inline int reserve(self, Py_ssize_t size) except -1:
+        """Make room for `size` further bytes."""
+        return self.grow(size) if size > self.capacity - self.size else 0
+
+    cdef int grow(self, Py_ssize_t size) except -1:
+        if size > MAX_WRITER_BYTES - self.size:
+            raise Unusual
+        cdef Py_ssize_t capacity = max(self.size + size, 2 * self.capacity, 256)
+        cdef void* grown = PyMem_Realloc(self.data, capacity)
+        if grown == NULL:
+            raise MemoryError
+        self.data, self.capacity = <uint8_t*> grown, capacity
+        return 0
+
+    cdef inline int put_byte(self, uint8_t byte) except -1:
+        self.reserve(1)
+        self.data[self.size] = byte
+        self.size += 1
+        return 0
+
+    cdef inline int put_varint(self, uint64_t number) except -1:
+        while number > 0x7F:
+            self.put_byte(number & 0x7F | 0x80)
+            number >>= 7
+        return self.put_byte(number)
+
+    cdef inline int put(self, Reader reader) except -1:
+        if has_more(reader):
+            self.reserve(size_of(reader))
+            memcpy(self.data + self.size, reader.data + reader.at, size_of(reader))
+            self.size += size_of(reader)
+        return 0
+
+    cdef inline bytes result(self):
+        return PyBytes_FromStringAndSize(<const char*> self.data, self.size)
+
+
+# -- objects ---------------------------------------------------------------------------------------
+
+cdef inline object new_tuple(type kind, tuple items):
+    """As `tuple.__new__(kind, items)`: a named tuple, without the Python code of its class."""
+    if kind is None or not issubclass(kind, tuple):
+        raise TypeError(f"{kind!r} is not a subclass of tuple")
+    return quorumlog_new_tuple(kind, (items,))

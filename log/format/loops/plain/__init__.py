@@ -1,0 +1,1 @@
+"""The loops in Python. Each module specifies its twin in ``compiled/``."""

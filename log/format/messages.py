@@ -1,0 +1,77 @@
+"""Parses plain bodies with protobuf, which decides whether a body is valid.
+
+``records.py`` describes the format. The loops in ``loops/`` read it faster.
+"""
+
+from functools import cache
+from typing import TYPE_CHECKING, TypeVar
+
+from quorumlog.errors import InvalidBatch
+from quorumlog.types import Buffer
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+    from quorumlog.log._pb.record_pb2 import Record as RecordMessage
+    from quorumlog.log._pb.record_pb2 import RecordBatch
+
+_View = TypeVar("_View", bound="Message")
+
+
+@cache
+def message_classes() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception]]":
+    """The classes of a batch, of a record and of a parse error. They are imported when they are
+    first needed, because that takes longer than opening a log and appending."""
+    from google.protobuf.message import DecodeError
+
+    from quorumlog.log._pb import record_pb2
+
+    return record_pb2.RecordBatch, record_pb2.Record, DecodeError
+
+
+def parse_body(data: Buffer) -> "RecordBatch":
+    """The message in a plain body. Raises InvalidBatch."""
+    batch, _, _ = message_classes()
+    return parse_body_as(batch, data)
+
+
+def parse_body_as(view: type[_View], data: Buffer) -> _View:
+    """As :func:`parse_body`, also for the cheaper views of a body in ``columns.proto``."""
+    _, _, undecodable = message_classes()
+    try:
+        return view.FromString(bytes(data))
+    except undecodable as error:
+        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
+
+
+def parse_record(data: bytes) -> "RecordMessage":
+    """The message of one record. Raises InvalidBatch."""
+    _, record, undecodable = message_classes()
+    try:
+        return record.FromString(data)
+    except undecodable as error:
+        raise InvalidBatch(f"a record is not an encoded Record: {error}") from error
+
+
+def parse_plain(data: bytes, record_count: int) -> "RecordBatch":
+    """The message in one or several joined plain bodies without offset deltas. Raises
+    InvalidBatch."""
+    batch = parse_body(data)
+    if batch.offset_deltas:
+        raise not_sparse()
+    if len(batch.records) != record_count:
+        raise wrong_count(record_count, len(batch.records))
+    return batch
+
+
+def time_of(record: "RecordMessage") -> int | None:
+    """The event time of a parsed record, or None if its producer gave none."""
+    return record.event_time_ms if record.HasField("event_time_ms") else None
+
+
+def not_sparse() -> InvalidBatch:
+    return InvalidBatch("the body has offset deltas, but the batch is not sparse")
+
+
+def wrong_count(expected: int, got: int) -> InvalidBatch:
+    return InvalidBatch(f"the batch header says {expected} records, but the body has {got}")

@@ -1,0 +1,39 @@
+"""Each compiled loop does what its plain twin does. `tests/twins` has the cases."""
+
+from importlib.util import find_spec
+from inspect import isfunction
+from random import Random
+
+import pytest
+
+from fuzz.mutate import mutate
+from support.thorough import times
+from twins.case import PACKAGE
+from twins.cases import CASES
+
+ROUNDS = times(150, 3000)
+
+pytestmark = [
+    pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.subject}.{case.name}"),
+    pytest.mark.skipif(not find_spec(f"{PACKAGE}.compiled.decoding"), reason="nothing is compiled"),
+]
+
+
+def test_a_compiled_loop_handles_usual_input_itself(case, monkeypatch):
+    rng, plain, compiled = Random(1), case.plain(), case.compiled()
+    samples = [case.sample(rng) for _ in range(ROUNDS)]
+    expected = [case.run(plain, data) for data in samples]
+    for name, value in list(vars(plain).items()):
+        if isfunction(value) and value.__module__ == plain.__name__ and hasattr(compiled, name):
+            monkeypatch.delattr(plain, name)
+    for data, result in zip(samples, expected, strict=True):
+        assert case.run(compiled, data) == result, data
+
+
+def test_the_twins_agree_on_changed_input_and_on_its_errors(case):
+    rng, plain, compiled = Random(2), case.plain(), case.compiled()
+    samples = [case.sample(rng) for _ in range(30)]
+    for _ in range(3 * ROUNDS):
+        changed = mutate(samples, rng)
+        for data in {changed, case.repair(changed)}:
+            assert case.outcome(compiled, data) == case.outcome(plain, data), data
