@@ -21,7 +21,8 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_BOUNDED, CODEC_KAFKA, CODEC_NONE, Batch
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.record_cut import MAX_TIME_BYTES, TIME_TAG, Unusual, cut_field
+from quorumlog.log.format.messages import MAX_TIME_BYTES, TIME_TAG
+from quorumlog.log.format.record_cut import Unusual, cut_field
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.view import LogView
 

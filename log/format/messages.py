@@ -4,7 +4,7 @@
 """
 
 from functools import cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.types import Buffer
@@ -14,6 +14,15 @@ if TYPE_CHECKING:
 
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage
     from quorumlog.log._pb.record_pb2 import RecordBatch
+
+RECORD_TAG: Final = 0x0A
+KEY_TAG: Final = 0x0A
+VALUE_TAG: Final = 0x12
+HEADER_TAG: Final = 0x1A
+TIME_TAG: Final = 0x48
+
+MAX_TIME_BYTES: Final = 8
+"""The size of the field of an event time within the years 1 to 9999."""
 
 _View = TypeVar("_View", bound="Message")
 

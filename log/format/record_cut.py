@@ -14,15 +14,8 @@ Other valid encodings (headers, another order of fields, unknown fields, long va
 
 from typing import Final
 
+from quorumlog.log.format.messages import KEY_TAG, MAX_TIME_BYTES, RECORD_TAG, TIME_TAG, VALUE_TAG
 from quorumlog.runtime.varints import read_varint
-
-RECORD_TAG: Final = 0x0A
-KEY_TAG: Final = 0x0A
-VALUE_TAG: Final = 0x12
-TIME_TAG: Final = 0x48
-
-MAX_TIME_BYTES: Final = 8
-"""The size of the field of an event time within the years 1 to 9999."""
 
 _MAX_VARINT_BYTES: Final = 4
 """Enough for any length in a body of 4 MiB."""

@@ -33,6 +33,8 @@ from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.format.compression import decompress, require_codec
 from quorumlog.log.format.messages import (
+    MAX_TIME_BYTES,
+    TIME_TAG,
     message_classes,
     not_sparse,
     parse_body,
@@ -40,13 +42,7 @@ from quorumlog.log.format.messages import (
     parse_record,
     wrong_count,
 )
-from quorumlog.log.format.record_cut import (
-    MAX_TIME_BYTES,
-    TIME_TAG,
-    Unusual,
-    cut_field,
-    cut_record,
-)
+from quorumlog.log.format.record_cut import Unusual, cut_field, cut_record
 from quorumlog.log.format.record_forms import STORED
 from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.scalars import as_bytes, event_time_in_ms

@@ -21,7 +21,8 @@ from typing import Final, NamedTuple
 
 from quorumlog.log.format.kafka.layout import NULL, BodyFields
 from quorumlog.log.format.kafka.work import HEADER, RECORD, WorkMeter
-from quorumlog.log.format.record_cut import MAX_TIME_BYTES, Unusual
+from quorumlog.log.format.messages import MAX_TIME_BYTES
+from quorumlog.log.format.record_cut import Unusual
 from quorumlog.runtime.varints import read_varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS
 

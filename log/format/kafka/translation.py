@@ -24,7 +24,7 @@ from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord, InvalidTimestamp
 from quorumlog.log.format.kafka.layout import NULL, BodyFields
 from quorumlog.log.format.kafka.work import HEADER, RECORD, SLICE, WorkMeter
-from quorumlog.log.format.record_cut import MAX_TIME_BYTES
+from quorumlog.log.format.messages import MAX_TIME_BYTES
 from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 

@@ -34,8 +34,8 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from quorumlog.arrow.record_bounds import Bytes, Messages, Numbers, read_varints
-from quorumlog.log.format.messages import parse_record
-from quorumlog.log.format.record_cut import KEY_TAG, TIME_TAG, VALUE_TAG, Unusual
+from quorumlog.log.format.messages import KEY_TAG, TIME_TAG, VALUE_TAG, parse_record
+from quorumlog.log.format.record_cut import Unusual
 
 HEADERS: Final = pa.map_(pa.string(), pa.binary())
 

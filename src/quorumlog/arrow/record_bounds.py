@@ -30,7 +30,7 @@ from numpy.typing import NDArray
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.record_cut import RECORD_TAG
+from quorumlog.log.format.messages import RECORD_TAG
 from quorumlog.types import Buffer
 
 Numbers = NDArray[np.int64]

@@ -36,7 +36,7 @@ from quorumlog.http.parameters import (
 from quorumlog.http.responses import BINARY, JSON
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import INTEGER, STRING, array_of, map_of, nullable, object_of
-from quorumlog.log.format.record_cut import MAX_TIME_BYTES
+from quorumlog.log.format.messages import MAX_TIME_BYTES
 from quorumlog.log.format.records import content_size
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.scheduler import Work, defer_if_long

@@ -48,8 +48,8 @@ from quorumlog.log.format.compression import inflate, method_of, plain_in_steps
 from quorumlog.log.format.kafka import compression, layout
 from quorumlog.log.format.kafka.work import BATCH, HEADER, RECORD, SLICE, WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
-from quorumlog.log.format.messages import parse_body, time_of
-from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
+from quorumlog.log.format.messages import KEY_TAG, RECORD_TAG, VALUE_TAG, parse_body, time_of
+from quorumlog.log.format.record_cut import Unusual, cut_time
 from quorumlog.log.format.records import plain_body
 from quorumlog.log.format.runs import MIN_RUN_BYTES
 from quorumlog.metadata.levels import LEVEL_0_4
