@@ -4,6 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+LOOPS := log/format/loops/compiled
 PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 ONE_SHARE := $(if $(SHARE),--share=$(SHARE))
 ADD_CHANGED := $(if $(CHANGED),--add-changed $(if $(CI_BASE),--changed-since='$(CI_BASE)'))
@@ -31,7 +32,8 @@ help: ## Show this list
 		/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: setup
-setup: $(STAMP) ## Make .venv and install quorumlog and its tools in it
+setup: $(STAMP) ## Make .venv, install quorumlog and its tools in it, and compile the loops that have changed
+	@$(BIN)/python tools/compile_loops.py --if-possible
 
 $(STAMP): pyproject.toml tools/setup.sh
 	@PYTHON="$(PYTHON)" VENV="$(VENV)" bash tools/setup.sh
@@ -50,8 +52,9 @@ dev: setup ## A local three-node cluster in this terminal, until Ctrl-C
 	@$(BIN)/quorumlog dev
 
 .PHONY: clean
-clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev` stays
+clean: ## Remove .venv, the compiled loops, caches and what the demo left; data of `serve` and `dev` stays
 	rm -rf $(VENV) .venv-* .cache .run dist build site .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -f $(LOOPS)/*.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 ##@ Check a change
@@ -75,6 +78,7 @@ quick: setup ## The tests of one folder, except slow ones and those that start n
 check: setup ## Lint, types, import contracts, generated code
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/cython-lint $(LOOPS)/*.pyx $(LOOPS)/*.pxi
 	$(BIN)/mypy
 	PYTHONPATH=src $(BIN)/lint-imports --no-cache
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
@@ -156,7 +160,8 @@ lowest: ## All tests with the lowest releases of the dependencies that pyproject
 
 .PHONY: mutants
 mutants: setup ## Put known bugs back: the simulators and tests have to find each. RECORD_SEEDS=1 saves the seeds that do
-	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
+	@# A bug can be put only into the plain twin of a loop.
+	QUORUMLOG_NO_EXTENSIONS=1 $(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
 
 ##@ Search for bugs
 

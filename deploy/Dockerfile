@@ -3,9 +3,12 @@ ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
 ARG EXTRAS=dns,encryption,kafka,object-storage,zstd
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 COPY . /source
+# pip also succeeds if it cannot compile the loops, so the last command checks that.
 RUN python -m venv /opt/quorumlog \
-    && /opt/quorumlog/bin/pip install --no-cache-dir "/source[${EXTRAS}]"
+    && /opt/quorumlog/bin/pip install --no-cache-dir "/source[${EXTRAS}]" \
+    && /opt/quorumlog/bin/quorumlog --version | grep -x 'loops: compiled'
 
 FROM ${BASE}
 COPY --from=build /opt/quorumlog /opt/quorumlog

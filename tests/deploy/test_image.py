@@ -14,10 +14,11 @@ def test_the_build_context_has_what_the_package_is_built_from_and_nothing_else()
     project, wheel = pyproject["project"], pyproject["tool"]["hatch"]["build"]["targets"]["wheel"]
     needed = {"pyproject.toml", project["readme"], *project["license-files"]}
     needed |= {path.split("/")[0] for path in wheel["only-include"]}
-    needed.add(wheel["hooks"]["custom"]["path"])
+    needed |= {wheel["hooks"]["custom"]["path"], "tools/compile_loops.py"}
     _, first, *rules = (ROOT / ".dockerignore").read_text("utf-8").splitlines()
     assert first == "*"
     assert {rule[1:] for rule in rules if rule.startswith("!")} == needed
+    assert rules[-1] == "**/*.so"
 
     arguments = dict(line.split("=") for line in image.instructions("ARG"))
     assert set(arguments["EXTRAS"].split(",")) <= set(project["optional-dependencies"])

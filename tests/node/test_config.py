@@ -77,6 +77,7 @@ def test_an_unknown_variable_is_reported_without_an_error() -> None:
     environ = {"QUORUMLOG_PORT_7400_TCP": "tcp://10.0.0.1:7400"}
     assert load_config({}, environ) == NodeConfig()
     settings = {"QUORUMLOG_NAME": "n", "QUORUMLOG_CONFIG": "c", "QUORUMLOG_SERVER": "s", "A": "b"}
+    settings["QUORUMLOG_NO_EXTENSIONS"] = "1"
     assert unknown_variables(environ | settings) == ["QUORUMLOG_PORT_7400_TCP"]
 
 

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 import click
 
+import quorumlog
 from quorumlog.cli.access.certs import certs
 from quorumlog.cli.access.permissions import can_i, permissions
 from quorumlog.cli.access.quota import quota
@@ -47,11 +48,18 @@ from quorumlog.cli.topic import topic
 from quorumlog.cli.transaction import transaction
 from quorumlog.cli.work import work
 from quorumlog.errors import ConfigError, QuorumlogError
+from quorumlog.log.format import loops
 from quorumlog.runtime.system import open_standard_streams
 
 FAILED = 1
 USAGE = 2
 INTERRUPTED = 130
+
+
+def _print_version(context: click.Context, option: click.Parameter, is_given: bool) -> None:
+    if is_given and not context.resilient_parsing:
+        click.echo(f"quorumlog {quorumlog.__version__}\nloops: {loops.in_use()}")
+        context.exit()
 
 
 @click.group(
@@ -60,7 +68,14 @@ INTERRUPTED = 130
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="Begin with `quorumlog dev` (a cluster in one terminal) or `quorumlog serve` (a node).",
 )
-@click.version_option(package_name="quorumlog", message="quorumlog %(version)s")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Show the version and exit.",
+)
 def cli() -> None:
     """A replicated, append-only commit log.
 

@@ -98,3 +98,6 @@ import quorumlog.tiering.object_check
 import quorumlog.tiering.upkeep
 import quorumlog.tiering.uploads
 import quorumlog.transactions.sweep
+from quorumlog.log.format import loops
+
+loops.import_all()

@@ -14,7 +14,7 @@ from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_add
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.budgets import MIN_TOTAL_BYTES
-from quorumlog.runtime.system import absolute_path, refuse_address
+from quorumlog.runtime.system import NO_EXTENSIONS, absolute_path, refuse_address
 from quorumlog.scalars import convert_fields
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES, subclassable
 
@@ -424,7 +424,7 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
     """Return the variables with the prefix of settings that are not settings. They may be
     mistyped."""
     known = {f"{PREFIX}{field.name.upper()}" for field in fields(NodeConfig)}
-    known |= {f"{PREFIX}CONFIG", *_CLIENT_VARIABLES}
+    known |= {f"{PREFIX}CONFIG", NO_EXTENSIONS, *_CLIENT_VARIABLES}
     return sorted(name for name in environ if name.startswith(PREFIX) and name not in known)
 
 

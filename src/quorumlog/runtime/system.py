@@ -43,6 +43,9 @@ _Inbox = unpatched.SimpleQueue[_Job | None]
 """The next job of one thread. None tells it to end."""
 PathArgument = str | os.PathLike[str]
 
+NO_EXTENSIONS = "QUORUMLOG_NO_EXTENSIONS"
+"""This variable turns the compiled loops off. It is no setting, so child processes inherit it."""
+
 _MAX_BUFFERS = 1024
 """IOV_MAX of Linux and macOS."""
 _ZEROS = bytes(1024 * 1024)
@@ -445,7 +448,11 @@ def open_standard_streams() -> None:
 def environment_without_settings() -> dict[str, str]:
     """Return the environment for a process that gets its settings in another way: that of this
     process without the settings of quorumlog."""
-    return {name: text for name, text in os.environ.items() if not name.startswith("QUORUMLOG_")}
+    return {
+        name: text
+        for name, text in os.environ.items()
+        if name == NO_EXTENSIONS or not name.startswith("QUORUMLOG_")
+    }
 
 
 def descriptor_limit() -> int:

@@ -1,6 +1,5 @@
 """Each compiled loop does what its plain twin does. `tests/twins` has the cases."""
 
-from importlib.util import find_spec
 from inspect import isfunction
 from random import Random
 
@@ -8,14 +7,14 @@ import pytest
 
 from fuzz.mutate import mutate
 from support.thorough import times
-from twins.case import PACKAGE
+from twins.builds import needs_compiled_loops
 from twins.cases import CASES
 
 ROUNDS = times(150, 3000)
 
 pytestmark = [
     pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.subject}.{case.name}"),
-    pytest.mark.skipif(not find_spec(f"{PACKAGE}.compiled.decoding"), reason="nothing is compiled"),
+    needs_compiled_loops,
 ]
 
 
