@@ -20,38 +20,32 @@ records. It begins with the field ``offset_deltas``: the offset of each remainin
 ``base_offset`` of the batch. A sparse body without records is empty.
 """
 
-import struct
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
-from datetime import datetime
+from collections.abc import Iterator, Mapping, Sequence, Sized
 from itertools import islice
 from operator import ge
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
+from quorumlog.errors import InvalidBatch
 from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.format.compression import decompress, require_codec
 from quorumlog.log.format.messages import (
-    MAX_TIME_BYTES,
-    TIME_TAG,
     message_classes,
-    not_sparse,
     parse_body,
     parse_plain,
     parse_record,
     wrong_count,
 )
+from quorumlog.log.format.record_arguments import record_data as record_data
 from quorumlog.log.format.record_cut import Unusual, cut_field, cut_record
 from quorumlog.log.format.record_forms import STORED
-from quorumlog.runtime.varints import Encodings, varint
-from quorumlog.scalars import as_bytes, event_time_in_ms
+from quorumlog.runtime.varints import read_varint, varint
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     Buffer,
     Record,
     RecordData,
-    RecordLike,
 )
 
 if TYPE_CHECKING:
@@ -59,84 +53,12 @@ if TYPE_CHECKING:
     from quorumlog.log._pb.record_pb2 import RecordBatch
 
 
-_SEVEN_BYTES: Final = struct.Struct("7B").pack
-
-_MAX_FRAMING_BYTES: Final = 16
-"""The encoding of a record adds less than this to its content, and less than this again for each
-header."""
-
-
-_MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
-"""The largest varint of two bytes."""
-
-
-_varint: Final = Encodings(varint).__getitem__
-"""Runs no Python code for a number of at most two bytes, after the first time."""
+encode_fields: Final = loops.encoding.encode_fields
+encode_body: Final = loops.encoding.encode_body
 
 
 def _field(tag: bytes, content: bytes) -> bytes:
-    return tag + _varint(len(content)) + content
-
-
-def _time_field(time_ms: int) -> bytes:
-    """The field of an event time. Its varint has the sign in the lowest bit (zigzag)."""
-    number = time_ms * 2 if time_ms >= 0 else ~time_ms * 2 + 1
-    if not 1 << 35 <= number < 1 << 42:
-        return _varint(TIME_TAG) + _varint(number)
-    # Nearly all times from 1901 to 2038. The loop of `_varint` takes twice as long.
-    high, low = number >> 21, number & 0x1FFFFF
-    return _SEVEN_BYTES(
-        TIME_TAG,
-        low & 0x7F | 0x80,
-        low >> 7 & 0x7F | 0x80,
-        low >> 14 | 0x80,
-        high & 0x7F | 0x80,
-        high >> 7 & 0x7F | 0x80,
-        high >> 14,
-    )
-
-
-def _as_bytes(content: object) -> bytes:
-    """Convert a bytes-like object to bytes. Raises InvalidArgument for all other types.
-
-    Other objects with a buffer are refused, because their length may count items instead of bytes,
-    as that of an ``array`` of numbers. Then the batch could not be decoded.
-    """
-    if isinstance(content, bytes | bytearray | memoryview):
-        return bytes(content)
-    raise InvalidArgument(
-        f"a value must be bytes or None, not {type(content).__name__}{_remedy(content)}"
-    )
-
-
-def _remedy(value: object) -> str:
-    """The end of the error for a value that is not bytes."""
-    if isinstance(value, str):
-        return ". Pass `value.encode()`, or use `codec=quorumlog.Codec(str.encode, bytes.decode)`"
-    return ". Encode it, or create the producer or log with `codec=quorumlog.JSON`"
-
-
-def record_data(record: RecordLike) -> RecordData:
-    """Convert a :data:`RecordLike` to RecordData. Raises InvalidArgument for other types."""
-    if isinstance(record, RecordData):
-        return record
-    if isinstance(record, bytes | bytearray | memoryview):
-        return RecordData(bytes(record))
-    if isinstance(record, tuple) and len(record) == 2:
-        key, value = record
-        return RecordData(
-            _bytes_or_none(value),
-            key if key is None or type(key) is bytes else as_bytes("a key", key),
-        )
-    raise InvalidArgument(
-        f"a record must be bytes, a tuple (key, value) or a RecordData, not {type(record).__name__}"
-        + _remedy(record)
-    )
-
-
-def _bytes_or_none(content: Buffer | None) -> bytes | None:
-    # Other types are refused later, when the record is encoded.
-    return bytes(content) if isinstance(content, bytearray | memoryview) else content
+    return tag + varint(len(content)) + content
 
 
 def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> bytes:
@@ -149,122 +71,10 @@ def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> by
     return encode_fields(record.value, record.key, record.headers, limit_bytes, record.timestamp)
 
 
-def encode_fields(
-    value: object,
-    key: object,
-    headers: Mapping[str, bytes | str] | None,
-    limit_bytes: int = MAX_RECORD_BYTES,
-    timestamp: datetime | int | None = None,
-) -> bytes:
-    """As :func:`encode_record`, without a RecordData, which takes longer to create than a value to
-    encode."""
-    # The two most common records have a short way: a value alone, and a key with a value.
-    if headers is None and timestamp is None and type(value) is bytes:
-        length = len(value)
-        if key is None and length <= limit_bytes:
-            return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + value
-        if type(key) is bytes and len(key) + length <= limit_bytes:
-            key_size, size = _varint(len(key)), _varint(length)
-            # The 2 counts the tags of the key and the value.
-            total = _varint(2 + len(key_size) + len(key) + len(size) + length)
-            return b"".join((b"\x0a", total, b"\x0a", key_size, key, b"\x12", size, value))
-    parts: list[bytes] = []
-    size_bytes = 0
-    try:
-        if key is not None:
-            if type(key) is not bytes:
-                key = as_bytes("a key", key)
-            parts += b"\x0a", _varint(len(key)), key
-            size_bytes += len(key)
-        if value is not None:
-            if type(value) is not bytes:
-                value = _as_bytes(value)
-            parts += b"\x12", _varint(len(value)), value
-            size_bytes += len(value)
-        if headers:
-            for name, content in headers.items():
-                raw = content if type(content) is bytes else as_bytes("a header value", content)
-                shape = name, len(raw)
-                prefix, header_bytes = _HEADER_PREFIXES.get(shape) or _header_prefix(*shape)
-                parts += prefix, raw
-                size_bytes += header_bytes
-        if timestamp is not None:
-            parts.append(_time_field(event_time_in_ms(timestamp)))
-            size_bytes += MAX_TIME_BYTES
-        encoded = b"".join(parts)
-    except (TypeError, AttributeError, UnicodeEncodeError) as error:
-        raise InvalidArgument(f"headers must map str to bytes or str: {error}") from error
-    if size_bytes > limit_bytes:
-        raise RecordTooLarge(size_bytes, limit_bytes)
-    return b"\x0a" + _varint(len(encoded)) + encoded
-
-
-_MAX_KNOWN_HEADERS: Final = 1024
-_MAX_KNOWN_NAME_BYTES: Final = 128
-
-_HEADER_PREFIXES: Final[dict[tuple[str, int], tuple[bytes, int]]] = {}
-"""Maps the name of a header and the length of its value to the result of ``_header_prefix``."""
-
-
-def _header_prefix(name: str, length: int) -> tuple[bytes, int]:
-    """The bytes before the value of a header, and the size of name and value."""
-    raw_name = name.encode()
-    head = _field(b"\x0a", raw_name) + b"\x12" + _varint(length)
-    prefix_and_size = b"\x1a" + _varint(len(head) + length) + head, len(raw_name) + length
-    if len(raw_name) <= _MAX_KNOWN_NAME_BYTES:
-        if len(_HEADER_PREFIXES) >= _MAX_KNOWN_HEADERS:
-            _HEADER_PREFIXES.clear()
-        _HEADER_PREFIXES[name, length] = prefix_and_size
-    return prefix_and_size
-
-
-_VALUE_PREFIXES: Final[dict[int, bytes]] = {}
-"""Maps the length of a value to the bytes before it, in a record without key and headers. Only
-lengths up to ``_MAX_KNOWN_LENGTH`` are stored, which limits the size of the table."""
-
-
 def content_size(key: bytes | None, value: bytes | None, headers: Mapping[str, Sized]) -> int:
     """Return the size that the limit of a record applies to."""
     header_bytes = sum(len(name.encode()) + len(content) for name, content in headers.items())
     return len(key or b"") + len(value or b"") + header_bytes
-
-
-def _value_prefix(length: int, limit_bytes: int) -> bytes:
-    """The bytes before a value of this length in a record without other fields. Raises
-    RecordTooLarge."""
-    if length > limit_bytes:
-        raise RecordTooLarge(length, limit_bytes)
-    value_head = b"\x12" + _varint(length)
-    prefix = b"\x0a" + _varint(len(value_head) + length) + value_head
-    if length <= _MAX_KNOWN_LENGTH:
-        _VALUE_PREFIXES[length] = prefix
-    return prefix
-
-
-def encode_parts(records: Iterable[RecordLike], limit_bytes: int = MAX_RECORD_BYTES) -> list[bytes]:
-    """Encode many records in two parts each, which the caller joins. Errors as
-    :func:`encode_record`. ``limit_bytes`` must be at least 16 KiB.
-
-    This is faster than :func:`encode_record` for each record: there is no call for plain values,
-    and they are copied only by the join.
-    """
-    parts: list[bytes] = []
-    known = _VALUE_PREFIXES.get
-    for record in records:
-        if type(record) is bytes:
-            parts.append(known(len(record)) or _value_prefix(len(record), limit_bytes))
-            parts.append(record)
-        else:
-            data = record if type(record) is RecordData else record_data(record)
-            parts.append(
-                encode_fields(data.value, data.key, data.headers, limit_bytes, data.timestamp)
-            )
-            parts.append(b"")
-    return parts
-
-
-def encode_body(records: Iterable[RecordData], limit_bytes: int = MAX_RECORD_BYTES) -> bytes:
-    return b"".join([encode_record(record, limit_bytes) for record in records])
 
 
 def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
@@ -283,7 +93,7 @@ def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
 
 def encode_versions(versions: Sequence[int]) -> bytes:
     """The field ``key_versions`` of a body. Empty if there are no versions."""
-    return _field(b"\x1a", b"".join(map(_varint, versions))) if versions else b""
+    return _field(b"\x1a", b"".join(map(varint, versions))) if versions else b""
 
 
 def check_records(
@@ -306,26 +116,15 @@ def check_records(
     if codec != CODEC_NONE:
         require_codec(codec)
         body = decompress(body, codec, body_limit_bytes)
-    batch = parse_body(body)
-    if batch.offset_deltas:
-        raise not_sparse()
-    if batch.key_versions:
-        raise InvalidBatch("the body has key_versions, which only the leader may add")
-    records = batch.records
-    if len(records) != record_count:
-        raise wrong_count(record_count, len(records))
-    if len(body) > limit_bytes:
-        for record in records:
-            size_bytes = record.ByteSize()
-            if size_bytes > limit_bytes + _MAX_FRAMING_BYTES * (1 + len(record.headers)):
-                raise RecordTooLarge(size_bytes, limit_bytes)
+    loops.encoding.check_body(body, record_count, limit_bytes)
 
 
 def byte_position_of_record(body: bytes, number: int) -> int:
     """Where record ``number``, counted from 0, begins in a body that :func:`encode_record` made."""
     byte_position = 0
     for _ in range(number):
-        _, byte_position = cut_field(body, byte_position, len(body))
+        size, content_at = read_varint(body, byte_position + 1)
+        byte_position = content_at + size
     return byte_position
 
 

@@ -16,11 +16,15 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.system import NO_EXTENSIONS
 
-SUBJECTS: Final = ("decoding",)
+SUBJECTS: Final = (
+    "decoding",
+    "encoding",
+)
 
 # PyInstaller also finds the twins through these imports.
 if TYPE_CHECKING:
     from quorumlog.log.format.loops.plain import decoding as decoding
+    from quorumlog.log.format.loops.plain import encoding as encoding
 else:
 
     def __getattr__(name: str) -> ModuleType:

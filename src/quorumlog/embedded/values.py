@@ -8,7 +8,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, require_codec, shrink
-from quorumlog.log.format.records import encode_parts
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike
 
 _CHUNK = 64
@@ -39,7 +39,7 @@ class Drafter:
                 than 4 MiB.
         """
         if type(values) is list and len(values) == 1:  # the limit of a record is the lower one
-            return self.draft(b"".join(encode_parts(values)), 1)
+            return self.draft(encode_body(values), 1)
         return self.draft(*self.joined(values))
 
     def joined(self, values: Iterable[RecordLike]) -> tuple[bytes, int]:
@@ -56,7 +56,7 @@ class Drafter:
         while size_bytes <= MAX_BATCH_BYTES and count <= MAX_RECORDS_PER_BATCH:
             chunk = list(islice(rest, _CHUNK))
             count += len(chunk)
-            bodies.append(b"".join(encode_parts(chunk)))
+            bodies.append(encode_body(chunk))
             size_bytes += len(bodies[-1])
             if len(chunk) < _CHUNK:
                 break

@@ -18,7 +18,6 @@ from quorumlog.log.format.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, BatchHead
 from quorumlog.log.format.compression import compress
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import (
-    _HEADER_PREFIXES,
     check_records,
     decode_records,
     encode_body,
@@ -149,12 +148,10 @@ def test_a_repeated_field_does_not_shift_the_columns() -> None:
     assert [record.value for record in records] == [b"b", *[b"c"] * 30, None]
 
 
-def test_the_table_of_header_prefixes_has_a_limit() -> None:
+def test_a_record_may_have_many_headers_and_long_names() -> None:
     headers = {f"name-{number}": b"x" for number in range(3000)} | {"long" * 100: b"x"}
     (record,) = RecordBatch.FromString(encode_body([RecordData(b"", None, headers)])).records
     assert {each.key: each.value for each in record.headers} == headers
-    assert len(_HEADER_PREFIXES) <= 1024
-    assert ("long" * 100, 1) not in _HEADER_PREFIXES
 
 
 def test_a_wrong_count_is_an_error() -> None:

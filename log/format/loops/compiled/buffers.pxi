@@ -5,7 +5,7 @@ cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
-from cpython.unicode cimport PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
@@ -38,6 +38,13 @@ cdef struct Reader:
 cdef inline Reader reader_of(bytes data) except *:
     cdef Py_ssize_t size = len(data)  # which refuses None
     return Reader(<const uint8_t*> PyBytes_AS_STRING(data), 0, size)
+
+
+cdef inline Reader reader_of_text(str text) except *:
+    """Reads the UTF-8, which the str keeps. Raises UnicodeEncodeError, and TypeError for None."""
+    cdef Py_ssize_t size
+    cdef const char* data = PyUnicode_AsUTF8AndSize(text, &size)
+    return Reader(<const uint8_t*> data, 0, size)
 
 
 @cython.final
@@ -188,6 +195,13 @@ cdef class Writer:
             memcpy(self.data + self.size, reader.data + reader.at, size_of(reader))
             self.size += size_of(reader)
         return 0
+
+    cdef inline int put_written(self, Writer other) except -1:
+        self.reserve(other.size)  # first, because `other` may be this one
+        return self.put(Reader(other.data, 0, other.size))
+
+    cdef inline void clear(self) noexcept:
+        self.size = 0
 
     cdef inline bytes result(self):
         return PyBytes_FromStringAndSize(<const char*> self.data, self.size)

@@ -25,7 +25,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.format.records import encode_parts
+from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unserved_write
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -89,8 +89,7 @@ class ConditionalAppends:
         checked_offset(offset)
         if not records:
             raise InvalidArgument("records must have at least one record")
-        parts = await encode_within_limit(self._routes, topic, partial(encode_parts, records))
-        body = b"".join(parts)
+        body = await encode_within_limit(self._routes, topic, partial(encode_body, records))
         token = token_field(fencing_token)
         number = count_of(partition, "partition")
         expected_id = self._leader_calls.expected_topic_id(topic, topic_id, offset > 0)

@@ -4,16 +4,15 @@ Many records of one call are split into chunks: encoded records of one partition
 batch.
 """
 
-from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import accumulate
 from typing import TypeVar, cast
 
 from quorumlog.client.routing.routes import Routes
 from quorumlog.codec import Codec, encoded_item
 from quorumlog.errors import InvalidArgument, RecordTooLarge
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH
-from quorumlog.log.format.records import encode_parts, record_data
+from quorumlog.log.format.records import record_data
 from quorumlog.scalars import as_bytes
 from quorumlog.types import MAX_RECORD_BYTES, RecordData, RecordLike, V
 from quorumlog.types import ValueItem as ValueItem
@@ -90,17 +89,10 @@ def split_chunks(
     ``positions`` has the same length. If it is a range, so are the positions of each chunk, which
     saves a list.
     """
-    parts = encode_parts(items, max_record_bytes)
-    count = len(items)
-    if count <= MAX_RECORDS_PER_BATCH and sum(map(len, parts)) <= batch_bytes:
-        if count:
-            yield Chunk(b"".join(parts), positions)
-        return
-    # Every record has two parts.
-    ends = list(accumulate(map(len, parts)))
-    start = start_bytes = 0
-    while start < count:
-        fitting = bisect_right(ends, start_bytes + batch_bytes) // 2
-        end = min(max(fitting, start + 1), start + MAX_RECORDS_PER_BATCH)
-        yield Chunk(b"".join(parts[2 * start : 2 * end]), positions[start:end])
-        start, start_bytes = end, ends[2 * end - 1]
+    bodies = loops.encoding.encode_bodies(
+        items, max_record_bytes, batch_bytes, MAX_RECORDS_PER_BATCH
+    )
+    start = 0
+    for body, count in bodies:
+        yield Chunk(body, positions[start : start + count])
+        start += count

@@ -9,33 +9,18 @@ A producer that shares a topic with Kafka's Java client can use the hash of that
 """
 
 import random
-import struct
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from quorumlog.log.format import loops
 from quorumlog.protocol.partitioning import partition_of_key as partition_of_key
 from quorumlog.scalars import as_bytes
 
-_MURMUR_SEED: Final = 0x9747B28C
-_MURMUR_FACTOR: Final = 0x5BD1E995
-_MASK: Final = 0xFFFFFFFF
-
 
 def murmur2_partition(key: bytes | str, partition_count: int) -> int:
-    """Return the partition that Kafka's Java client chooses for ``key``.
-
-    The constants and shifts come from 32-bit MurmurHash2. Kafka drops the sign bit.
-    """
+    """Return the partition that Kafka's Java client chooses for ``key``. It drops the sign bit."""
     data = key if type(key) is bytes else as_bytes("a key", key)
-    words = len(data) // 4
-    state = _MURMUR_SEED ^ len(data)
-    for word in struct.unpack_from(f"<{words}I", data):
-        mixed = word * _MURMUR_FACTOR & _MASK
-        state = (state * _MURMUR_FACTOR ^ (mixed ^ mixed >> 24) * _MURMUR_FACTOR) & _MASK
-    if rest := data[4 * words :]:
-        state = (state ^ int.from_bytes(rest, "little")) * _MURMUR_FACTOR & _MASK
-    state = (state ^ state >> 13) * _MURMUR_FACTOR & _MASK
-    return ((state ^ state >> 15) & 0x7FFFFFFF) % partition_count
+    return (loops.encoding.murmur2(data) & 0x7FFFFFFF) % partition_count
 
 
 PARTITIONERS: Final[Mapping[str, Callable[[bytes | str, int], int]]] = {
