@@ -37,7 +37,6 @@ from quorumlog.log.format.messages import (
     parse_record,
     wrong_count,
 )
-from quorumlog.log.format.record_arguments import record_data as record_data
 from quorumlog.log.format.record_cut import Unusual, cut_field, cut_record
 from quorumlog.log.format.record_forms import STORED
 from quorumlog.runtime.varints import read_varint, varint
@@ -47,6 +46,7 @@ from quorumlog.types import (
     Record,
     RecordData,
 )
+from quorumlog.types import record_data as record_data
 
 if TYPE_CHECKING:
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage

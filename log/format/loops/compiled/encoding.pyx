@@ -3,7 +3,6 @@
 from datetime import datetime
 
 from quorumlog.log.format import messages
-from quorumlog.log.format.loops.plain import encoding as plain
 from quorumlog.scalars import event_time_in_ms
 from quorumlog.types import MAX_RECORD_BYTES, NO_HEADERS, RecordData
 
@@ -27,7 +26,7 @@ def encode_fields(value, key, headers, limit_bytes=MAX_RECORD_BYTES, timestamp=N
         return body.result()
     except RARE:
         pass
-    return plain.encode_fields(value, key, headers, limit_bytes, timestamp)
+    return twin().encode_fields(value, key, headers, limit_bytes, timestamp)
 
 
 def encode_body(records, limit_bytes=MAX_RECORD_BYTES):
@@ -38,7 +37,7 @@ def encode_body(records, limit_bytes=MAX_RECORD_BYTES):
         return body.result()
     except RARE:
         pass
-    return plain.encode_body(records, limit_bytes)
+    return twin().encode_body(records, limit_bytes)
 
 
 def encode_bodies(records, limit_bytes, body_bytes, body_records):
@@ -48,7 +47,7 @@ def encode_bodies(records, limit_bytes, body_bytes, body_records):
         )
     except RARE:
         pass
-    return plain.encode_bodies(records, limit_bytes, body_bytes, body_records)
+    return twin().encode_bodies(records, limit_bytes, body_bytes, body_records)
 
 
 def check_body(body, record_count, limit_bytes):
@@ -59,7 +58,7 @@ def check_body(body, record_count, limit_bytes):
             return
     except (Unusual, OverflowError, BufferError):
         pass
-    plain.check_body(body, record_count, limit_bytes)
+    twin().check_body(body, record_count, limit_bytes)
 
 
 def murmur2(bytes data not None):
@@ -72,6 +71,12 @@ def murmur2(bytes data not None):
         state = (state ^ take_word(&rest)) * MURMUR_FACTOR
     state = (state ^ state >> 13) * MURMUR_FACTOR
     return state ^ state >> 15
+
+
+cdef twin():
+    from quorumlog.log.format.loops.plain import encoding
+
+    return encoding
 
 
 cdef inline int64_t take_word(Reader* data) except -1:

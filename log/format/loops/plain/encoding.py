@@ -23,10 +23,16 @@ from quorumlog.log.format.messages import (
     parse_body,
     wrong_count,
 )
-from quorumlog.log.format.record_arguments import record_data, value_as_bytes
 from quorumlog.runtime.varints import Encodings, varint, zigzag
 from quorumlog.scalars import as_bytes, event_time_in_ms
-from quorumlog.types import MAX_RECORD_BYTES, Buffer, RecordData, RecordLike
+from quorumlog.types import (
+    MAX_RECORD_BYTES,
+    Buffer,
+    RecordData,
+    RecordLike,
+    record_data,
+    value_as_bytes,
+)
 
 _MAX_FRAMING_BYTES: Final = 16
 """The encoding of a record adds less than this to its content, and less than this again for each
