@@ -208,9 +208,15 @@ sweeps: setup ## Interrupt each call of the client at all its points, not only a
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 0 $(ONE_SHARE) tests/interruptions
 
 .PHONY: fuzz
-fuzz: setup ## Fuzz every decoder with atheris, which it installs: SECONDS=60
+fuzz: setup ## Fuzz every decoder with atheris, which it installs, and then the compiled loops under sanitizers: SECONDS=60
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/python -m pip install --quiet 'atheris>=3,<4'
 	PYTHONPATH=src:tests $(BIN)/python -m fuzz --seconds $(SECONDS)
+	PYTHONPATH=src:tests $(BIN)/python -m twins.sanitizers --atheris $(SECONDS) --jobs $(JOBS)
+
+.PHONY: sanitizers
+sanitizers: setup ## Give the compiled loops changed input and wrong arguments, under AddressSanitizer and UBSan: START=0 MUTATIONS=1000
+	PYTHONPATH=src:tests $(BIN)/python -m twins.sanitizers --seed $(START) --jobs $(JOBS) \
+		$(if $(MUTATIONS),--mutations $(MUTATIONS))
 
 .PHONY: explore
 explore: setup ## Let Hypothesis look for new examples; what it finds becomes an @example

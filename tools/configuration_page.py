@@ -27,6 +27,10 @@ and the file over the default.
 Settings are read when the node starts. An unknown setting in the file, or an invalid value, makes
 the node exit with code 2.
 
+`QUORUMLOG_NO_EXTENSIONS=1` is only a variable. It turns the
+[compiled loops](../design/compiled-loops.md) off in a node or a program, and in the nodes that it
+starts. During `pip install`, it skips their build.
+
 | setting | default | meaning |
 |---|---|---|
 """

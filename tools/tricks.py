@@ -2,7 +2,8 @@
 
 Ruff finds the banned imports and functions. It runs with settings of its own, because tests and
 tools may use them, and because no ``noqa`` may excuse one. It does not know the types of objects,
-so this tool finds the banned attributes itself, by their names.
+so this tool finds the banned attributes itself, by their names. It also searches the text of
+Cython's sources, which ruff cannot read.
 
 It also checks that all tasks are started through ``runtime/tasks.py``.
 """
@@ -120,6 +121,7 @@ _FOREIGN_OBJECT: Final = re.compile(
 """Expressions whose private attributes belong to another library."""
 _LOOP: Final = re.compile(r".*loop(\(\))?")
 _PRIVATE: Final = re.compile(r"_[a-zA-Z]\w*")
+_NOT_CODE: Final = re.compile(r'"""[\s\S]*?"""|"(?:\\.|[^"\\\n])*"|#.*')
 
 
 class Finding(NamedTuple):
@@ -136,12 +138,13 @@ def main() -> None:
 def problems(root: Path, exceptions: Exceptions) -> list[str]:
     """Describe each trick without an exception, and each exception without a trick."""
     # Resolved, because `src/quorumlog` has links to the folders at the root.
-    files = {path.resolve() for source in SOURCES for path in root.glob(f"{source}/**/*.py")}
-    paths = sorted(path for path in files if path.parent.name != "_pb")
+    files = {path.resolve() for source in SOURCES for path in root.glob(f"{source}/**/*.p[xy]*")}
+    paths = sorted(path for path in files if path.suffix == ".py" and path.parent.name != "_pb")
+    in_cython = _banned_in_cython([path for path in files if path.suffix in (".pyx", ".pxi")])
     allowed = {(kind, name) for kind, names in exceptions.items() for name in names}
     unused = set(allowed)
     lines = []
-    for path, line, kind in sorted({*_banned_names(paths), *_banned_attributes(paths)}):
+    for path, line, kind in sorted({*_banned_names(paths), *_banned_attributes(paths), *in_cython}):
         relative = path.relative_to(root.resolve()).as_posix()
         use = kind, relative.removeprefix("src/quorumlog/")
         unused.discard(use)
@@ -171,6 +174,28 @@ def _banned_attributes(paths: list[Path]) -> Iterator[Finding]:
         for node in ast.walk(ast.parse(path.read_bytes())):
             if isinstance(node, ast.Attribute | ast.Call):
                 yield from (Finding(path, node.lineno, kind) for kind in _kinds_of(node))
+
+
+def cython_code(text: str) -> list[str]:
+    """Return the lines of a source without its comments and strings."""
+    return _NOT_CODE.sub(lambda found: "\n" * found[0].count("\n"), text).splitlines()
+
+
+def _banned_in_cython(paths: list[Path]) -> Iterator[Finding]:
+    bans = {name: kind for kind, names in BANNED_NAMES.items() for name in names.split()}
+    bans |= dict.fromkeys(("exec", "eval"), "exec or eval")
+    for path in paths:
+        for number, line in enumerate(cython_code(path.read_text("utf-8")), 1):
+            names = re.findall(r"[\w.]+", line)
+            if names[:1] == ["from"]:
+                names = [f"{names[1]}.{name}" for name in names[3:]]
+            attributes = re.findall(r"\.(\w+)", line)
+            for ban, kind in bans.items():
+                if any(f"{name}.".startswith(f"{ban}.") for name in names):
+                    yield Finding(path, number, kind)
+            for kind, pattern in BANNED_ATTRIBUTES.items():
+                if any(map(pattern.fullmatch, attributes)):
+                    yield Finding(path, number, kind)
 
 
 def _kinds_of(node: ast.expr) -> Iterator[str]:

@@ -1,5 +1,6 @@
 """Here, because building the wheel needs its build system from the package index."""
 
+import os
 import subprocess
 import sys
 import zipfile
@@ -10,7 +11,8 @@ ROOT = Path(__file__).parents[2]
 
 def test_the_wheel_has_all_files_of_the_console(tmp_path):
     command = ["pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", tmp_path, ROOT]
-    subprocess.run([sys.executable, "-m", *command], check=True)
+    environment = os.environ | {"QUORUMLOG_NO_EXTENSIONS": "1"}  # which saves time
+    subprocess.run([sys.executable, "-m", *command], env=environment, check=True)
     with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
         packed = {name for name in wheel.namelist() if "/console/static/" in name}
     files = (ROOT / "src/quorumlog/http/console/static").rglob("*.*")

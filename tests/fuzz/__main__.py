@@ -34,6 +34,7 @@ def main() -> int:
         help="Fuzz for this time, divided among the targets (default 60).",
     )
     parser.add_argument("--target", help="Fuzz only the target with this name.")
+    parser.add_argument("--prefix", default="", help="Fuzz only targets whose names begin so.")
     parser.add_argument(
         "--input", type=Path, help="Run the target with the input in this file, without fuzzing."
     )
@@ -49,7 +50,7 @@ def main() -> int:
         with atheris.instrument_imports(include=["quorumlog"]):
             target = _named(options.target, parser)
         _fuzz(target, options.seconds)
-    return _fuzz_all(options.seconds)
+    return _fuzz_all(options.seconds, options.prefix)
 
 
 def _named(name: str | None, parser: argparse.ArgumentParser) -> Target:
@@ -61,12 +62,15 @@ def _named(name: str | None, parser: argparse.ArgumentParser) -> Target:
     parser.error(f"--target must be one of {', '.join(each.name for each in TARGETS)}")
 
 
-def _fuzz_all(seconds: int) -> int:
+def _fuzz_all(seconds: int, prefix: str) -> int:
     from fuzz.targets import TARGETS
 
-    share_s = max(seconds // len(TARGETS), 1)
+    targets = [each for each in TARGETS if each.name.startswith(prefix)]
+    if not targets:
+        sys.exit(f"the name of no target begins with {prefix}")
+    share_s = max(seconds // len(targets), 1)
     failed = []
-    for target in TARGETS:
+    for target in targets:
         command = [sys.executable, "-m", "fuzz", "--target", target.name]
         done = subprocess.run(
             [*command, "--seconds", str(share_s)],

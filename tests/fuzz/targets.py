@@ -16,6 +16,7 @@ from fuzz.kafka_batch_targets import KAFKA_BATCH_TARGETS
 from fuzz.kafka_message_targets import KAFKA_MESSAGE_TARGETS
 from fuzz.kafka_setting_targets import KAFKA_SETTING_TARGETS
 from fuzz.log_targets import LOG_TARGETS
+from fuzz.loop_targets import LOOP_TARGETS
 from fuzz.message_targets import MESSAGE_TARGETS
 from fuzz.node_targets import NODE_TARGETS
 from fuzz.queue_targets import QUEUE_TARGETS
@@ -32,6 +33,7 @@ from fuzz.tls_targets import TLS_TARGETS
 TARGETS: Final = (
     *STORAGE_TARGETS,
     *LOG_TARGETS,
+    *LOOP_TARGETS,
     *JOURNAL_TARGETS,
     *ARROW_TARGETS,
     *MESSAGE_TARGETS,

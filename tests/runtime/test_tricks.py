@@ -40,6 +40,17 @@ def test_each_trick_is_reported_with_its_line(tmp_path):
     ]
 
 
+def test_tricks_in_cython_are_reported(tmp_path):
+    lines = ['"""import dis', '"""', "from gc import freeze", "cdef object f = it.f_back  # eval"]
+    (tmp_path / "log").mkdir()
+    (tmp_path / "log/a.py").touch()
+    (tmp_path / "log/b.pyx").write_text("\n".join(lines))
+    assert tricks.problems(tmp_path, {}) == [
+        "log/b.pyx:3: the library must not use tuning",
+        "log/b.pyx:4: the library must not use frames",
+    ]
+
+
 def test_plain_code_passes(tmp_path):
     lines = ["self._loop.time()", "self._ready", "value.__class__", "space.f_blocks", "'f_back'"]
     assert problems_of(tmp_path, lines, {}) == []
