@@ -24,6 +24,7 @@ from bench.overload.measure import measure_overload
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.plain import measure_plain
+from bench.records import measure_records
 from bench.report import Report, publish, render
 from bench.scenarios import measure_large_cluster, measure_stalls
 from bench.soak import measure_soak
@@ -63,6 +64,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
     ),
     "busy": measure_busy_store,
     "peers": measure_peers,
+    "records": measure_records,
     "loads": measure_loads,
     "mixed": measure_mixed,
     "overload": measure_overload,

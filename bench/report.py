@@ -17,6 +17,7 @@ from bench.figures import Figure, Scale
 from bench.markdown import markdown_table
 from bench.readme import QUOTED_PARTS, summary
 from quorumlog import __version__
+from quorumlog.log.format import loops
 
 PAGE: Final = Path("docs/benchmarks.md")
 _PAGES_OF_DETAILS: Final = {
@@ -43,11 +44,16 @@ class Report:
     """Whether some figures could not be measured. The text says which, and the terminal why."""
 
 
+def release() -> str:
+    """The version, and which twins of the loops it uses."""
+    return f"{__version__} with {loops.in_use().partition(' ')[0]} loops"
+
+
 def heading(scale: Scale) -> str:
     """A line that names the release and the machine."""
     runs = "One run" if scale.repeats == 1 else f"Medians of {scale.repeats} runs"
     return (
-        f"quorumlog {__version__}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
+        f"quorumlog {release()}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
         f"uvloop; {machine()}. {runs}."
     )
 

@@ -18,10 +18,10 @@ from bench.loads.traffic import Schedule, Traffic, TrafficFailed, connected
 from bench.markdown import markdown_list, markdown_table
 from bench.peers import processes
 from bench.peers.system import NODES
-from bench.report import Report, machine, say
+from bench.report import Report, machine, release, say
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
-from quorumlog import AsyncClient, __version__
+from quorumlog import AsyncClient
 
 RECORDS_PER_S: Final = 200
 PARTITIONS: Final = 32
@@ -205,7 +205,7 @@ def report_of(run: Soak) -> Report:
         for number, window in enumerate(run.windows, start=1)
     ]
     heading = (
-        f"quorumlog {__version__}; {machine()}; {time.strftime('%Y-%m-%d', time.gmtime())}. "
+        f"quorumlog {release()}; {machine()}; {time.strftime('%Y-%m-%d', time.gmtime())}. "
         f"{schedule.records_per_s:,} records/s over {len(schedule.topics)} topics with "
         f"{schedule.partitions} partitions each."
     )

@@ -13,9 +13,10 @@ from bench.loads import clients
 from bench.loads.traffic import Protocol
 from bench.peers import jetstream, kafka
 from bench.peers.system import NODES, Variant, repeat_until_done
+from bench.report import release
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, Place, free_address
-from quorumlog import AsyncClient, QuorumlogError, __version__
+from quorumlog import AsyncClient, QuorumlogError
 
 _KAFKA_SETTINGS: Final = {"group.initial.rebalance.delay.ms": 0, **kafka.PROMPT_DELETION}
 """These only shorten the time between two loads."""
@@ -132,14 +133,14 @@ async def _run_jetstream(directory: Path, launcher: Sequence[str]) -> AsyncItera
 NATIVE: Final = System(
     "native",
     "quorumlog",
-    lambda: __version__,
+    release,
     partial(_run_quorumlog, kafka_port=False),
     clients.NATIVE,
 )
 PORT: Final = System(
     "port",
     "quorumlog, Kafka port",
-    lambda: __version__,
+    release,
     partial(_run_quorumlog, kafka_port=True),
     clients.KAFKA,
 )

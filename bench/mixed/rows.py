@@ -15,7 +15,7 @@ from bench.mixed import jetstream, kafka, quorumlog
 from bench.mixed.neighbour import Neighbour, Site
 from bench.peers.jetstream import version as jetstream_version
 from bench.peers.kafka import version as kafka_version
-from quorumlog import __version__
+from bench.report import release
 
 
 class Source(Enum):
@@ -72,7 +72,7 @@ SYSTEMS: Final = (
     System(
         "quorumlog",
         "quorumlog",
-        lambda: __version__,
+        release,
         partial(quorumlog.run, 1),
         clients.NATIVE,
         {
@@ -93,7 +93,7 @@ SYSTEMS: Final = (
     System(
         "cluster",
         "quorumlog, 3 nodes",
-        lambda: __version__,
+        release,
         partial(quorumlog.run, 3),
         clients.NATIVE,
         {_CLOUD: [quorumlog.REPLAY], _REPLICA: [quorumlog.NEW_REPLICA]},

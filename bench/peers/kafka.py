@@ -81,7 +81,7 @@ _SHORT_TIMEOUTS: Final = {
 _ON_DISK: Final = {"flush.messages": "1", "min.insync.replicas": "2"}
 
 _LARGE_BATCHES: Final = {"batch.num.messages": 100_000, "message.max.bytes": 8 * _MIB}
-_PRODUCERS: Final[Sequence[Settings]] = (
+PRODUCERS: Final[Sequence[Settings]] = (
     {"batch.size": 1_000_000, "linger.ms": 5},
     {"batch.size": 4_000_000, "linger.ms": 100, "queue.buffering.max.messages": 200_000}
     | _LARGE_BATCHES,
@@ -96,7 +96,7 @@ _IMPATIENT_PRODUCER: Final = _SINGLE_PRODUCER | {
 }
 """By default, a producer waits a minute for a silent broker."""
 
-_ONE_RECORD_BATCHES: Final = {
+ONE_RECORD_BATCHES: Final = {
     "batch.num.messages": 1,
     "linger.ms": 0,
     "enable.idempotence": False,
@@ -110,6 +110,7 @@ _CONSUMER: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
 """By default, a consumer whose queue is full does not fetch for a second."""
 
 _SHORT_QUEUE: Final = _CONSUMER | {"queued.min.messages": 20_000}
+CONSUMERS: Final[Sequence[Settings]] = (_CONSUMER, _SHORT_QUEUE)
 _JAVA_PRODUCERS: Final[Sequence[Settings]] = tuple(
     {
         "batch.size": size,
@@ -195,6 +196,8 @@ async def run(
             yield cluster
 
 
+run_tuned: Final = partial(run, _TUNED_JVM, _TUNED_BROKER | PROMPT_DELETION)
+
 _VARIANTS: Final = [
     Variant(_NAME, on_disk, language) for on_disk in (True, False) for language in (PYTHON, "Java")
 ]
@@ -203,7 +206,7 @@ SYSTEM: Final = System(
     _NAME,
     packages=["confluent-kafka"],
     version=version,
-    clusters=[(partial(run, _TUNED_JVM, _TUNED_BROKER | PROMPT_DELETION), _VARIANTS)],
+    clusters=[(run_tuned, _VARIANTS)],
     failover=partial(run, _COLD_JVM, _SHORT_TIMEOUTS),
     notes=[
         f"With fsync: {settings_text(_ON_DISK)}. Kafka's manual recommends its default without "
@@ -272,10 +275,10 @@ class Kafka(Cluster):
             return self._java_client()
         poll = partial(python.read, each=True)
         return Client(
-            send_many=_ways(python.send_many, _PRODUCERS),
-            send_each=_ways(python.send_each, _PRODUCERS),
+            send_many=_ways(python.send_many, PRODUCERS),
+            send_each=_ways(python.send_each, PRODUCERS),
             send_one=_ways(python.send_one, [_SINGLE_PRODUCER]),
-            read=_ways(python.read, [_CONSUMER, _SHORT_QUEUE], "`consume`"),
+            read=_ways(python.read, CONSUMERS, "`consume`"),
             read_each=_ways(python.read, [_SHORT_QUEUE], "`consume`")
             | _ways(poll, [_CONSUMER], "`poll`"),
         )
@@ -308,7 +311,7 @@ class Kafka(Cluster):
         # Followers that fetch after each record would only make the filling take minutes.
         replicas = 1 if singly else NODES
         await self.create(topic, Variant(_NAME, on_disk=False), replicas=replicas)
-        settings = _ONE_RECORD_BATCHES if singly else _PRODUCERS[0]
+        settings = ONE_RECORD_BATCHES if singly else PRODUCERS[0]
         await self._python.send_many(settings, topic, value, count)
         await repeat_until_done(check_committed, ServerFailed)
 

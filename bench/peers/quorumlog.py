@@ -11,9 +11,10 @@ from typing import Final
 
 from bench.peers import single_batches
 from bench.peers.system import NODES, Client, Cluster, System, Variant, timed
+from bench.report import release
 from bench.servers import killed_at_the_end
 from examples.local_cluster import LocalCluster, NodeProcess
-from quorumlog import AsyncClient, QuorumlogError, __version__
+from quorumlog import AsyncClient, QuorumlogError
 from quorumlog.client.producing.producer import Producer
 
 VARIANT: Final = Variant("quorumlog")
@@ -29,7 +30,7 @@ async def run(directory: Path) -> AsyncIterator[Cluster]:
 SYSTEM: Final = System(
     VARIANT.system,
     packages=["quorumlog"],
-    version=lambda: __version__,
+    version=release,
     clusters=[(run, [VARIANT])],
     failover=run,
     notes=["Nodes and client have their default settings. Two of three nodes sync a record."],

@@ -9,19 +9,18 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from quorumlog import RecordData
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.format.records import encode_body
+from quorumlog.log.format.records import encode_body, record_data
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.types import MAX_PACKED_REQUESTS
+from quorumlog.types import MAX_PACKED_REQUESTS, RecordLike
 
 _MESSAGES_IN_FLIGHT: Final = 4
 _TIMEOUT_S: Final = 30.0
 
 
-async def fill(leader: str, topic: str, values: Sequence[bytes]) -> None:
+async def fill(leader: str, topic: str, records: Sequence[RecordLike]) -> None:
     """``leader`` is the address of the leader of the only partition."""
     connection = GrpcConnector().connect(leader)
     try:
@@ -32,7 +31,7 @@ async def fill(leader: str, topic: str, values: Sequence[bytes]) -> None:
             _TIMEOUT_S,
         )
         stream = connection.stream(LOG_SERVICE + "ProduceStream", pb.ProduceResponse)
-        requests = _requests(topic, values, producer)
+        requests = _requests(topic, records, producer)
         packed = MAX_PACKED_REQUESTS
         in_flight = 0
         while (group := list(islice(requests, packed))) or in_flight:
@@ -49,10 +48,10 @@ async def fill(leader: str, topic: str, values: Sequence[bytes]) -> None:
 
 
 def _requests(
-    topic: str, values: Sequence[bytes], producer: pb.InitProducerResponse
+    topic: str, records: Sequence[RecordLike], producer: pb.InitProducerResponse
 ) -> Iterator[pb.ProduceRequest]:
-    for sequence, value in enumerate(values):
-        body = encode_body([RecordData(value)])
+    for sequence, record in enumerate(records):
+        body = encode_body([record_data(record)])
         batch = pb.Batch(
             body=body,
             record_count=1,

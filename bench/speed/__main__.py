@@ -11,6 +11,7 @@ from bench.speed.loads import LOADS
 from bench.speed.measure import Costs, measure_round, table_of
 from bench.speed.sides import ROOT, ComparisonFailed, source_of
 from examples.local_cluster import NodeFailed
+from quorumlog.log.format import loops
 
 
 def main() -> int:
@@ -31,6 +32,7 @@ def main() -> int:
         return 130
     new = options.new or "the working tree"
     print(f"Ratios of {new} to {options.base}; above 1 is slower. {machine()}.")
+    print(f"The loops are {loops.in_use()}.")
     print(f"Median (lowest to highest) of {options.rounds} rounds, and the time in {new}.\n")
     print(table, end="")
     return 0

@@ -21,12 +21,13 @@ from typing import Final
 import uvloop
 
 import quorumlog
-from quorumlog import AsyncClient, QuorumlogError
+from quorumlog import AsyncClient, QuorumlogError, RecordData
 from quorumlog.eventstore import NewEvent
 
 NODES: Final = 3
 
 _VALUE: Final = random.Random(0).randbytes(1024)
+_HEADERS: Final = {"type": b"paid", "traceparent": b"00-%s-%s-01" % (b"a" * 32, b"b" * 16)}
 _DUE: Final = struct.Struct("d")
 _STEADY_PER_S: Final = 2_000
 _TICK_S: Final = 0.001
@@ -51,6 +52,10 @@ Runner = Callable[[float], Awaitable[list[float]]]
 """Works for about this many seconds, and returns the latency of each operation."""
 
 
+def _records(count: int) -> list[RecordData]:
+    return [RecordData(_VALUE, b"customer-%d" % number, _HEADERS) for number in range(count)]
+
+
 async def _repeat(operation: Callable[[], Awaitable[object]], seconds: float) -> list[float]:
     latencies_s: list[float] = []
     end_s = time.monotonic() + seconds
@@ -65,7 +70,7 @@ async def _repeat(operation: Callable[[], Awaitable[object]], seconds: float) ->
 async def _lone(client: AsyncClient, topic: str) -> AsyncIterator[Runner]:
     await client.create_topic(topic, replicas=NODES)
     async with client.producer(topic) as producer:
-        yield partial(_repeat, partial(producer.send, _VALUE[:200]))
+        yield partial(_repeat, partial(producer.send, _VALUE[:200], key=b"one", headers=_HEADERS))
 
 
 @contextlib.asynccontextmanager
@@ -85,7 +90,7 @@ async def _steady(partitions: int, client: AsyncClient, topic: str) -> AsyncIter
             if due_s > time.monotonic():
                 await asyncio.sleep(_TICK_S)
             value = _DUE.pack(min(due_s, time.monotonic())) + _VALUE[_DUE.size :]
-            await producer.produce(value, answered, key=keys.randbytes(8))
+            await producer.produce(value, answered, key=keys.randbytes(8), headers=_HEADERS)
         await producer.flush()
         if errors:
             raise errors[0]
@@ -114,7 +119,7 @@ async def _steady(partitions: int, client: AsyncClient, topic: str) -> AsyncIter
 async def _bulk(client: AsyncClient, topic: str) -> AsyncIterator[Runner]:
     await client.create_topic(topic, replicas=NODES)
     async with client.producer(topic) as producer:
-        yield partial(_repeat, partial(producer.send_many, [_VALUE] * _BULK_RECORDS))
+        yield partial(_repeat, partial(producer.send_many, _records(_BULK_RECORDS)))
 
 
 @contextlib.asynccontextmanager
@@ -123,13 +128,13 @@ async def _replay(client: AsyncClient, topic: str) -> AsyncIterator[Runner]:
         found = 0
         async with client.consumer(topic, follow=False) as consumer:
             async for record in consumer:
-                found += record.value == _VALUE
+                found += record.value == _VALUE and record.headers["type"] == b"paid"
         if found != _REPLAYED_RECORDS:
             raise RuntimeError(f"the replay has {found} of {_REPLAYED_RECORDS} records")
 
     await client.create_topic(topic, replicas=NODES)
     async with client.producer(topic) as producer:
-        await producer.send_many([_VALUE] * _REPLAYED_RECORDS)
+        await producer.send_many(_records(_REPLAYED_RECORDS))
     yield partial(_repeat, replay)
 
 

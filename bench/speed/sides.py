@@ -17,7 +17,8 @@ from examples.local_cluster import LocalCluster
 from quorumlog.runtime.system import environment_without_settings
 
 ROOT: Final = Path(__file__).parents[2]
-_PRODUCT: Final = ("src", "api", "log", "replication", "discovery")
+_PRODUCT: Final = ("src", "api", "log", "replication", "discovery", "tools")
+_COMPILER: Final = "tools/compile_loops.py"
 
 
 class ComparisonFailed(Exception):
@@ -27,7 +28,7 @@ class ComparisonFailed(Exception):
 def source_of(commit: str | None, target: Path) -> Path:
     """Extract ``commit``, and return its directory for ``PYTHONPATH``. None: the working tree."""
     if commit is None:
-        return ROOT / "src"
+        return _compiled(ROOT)
     command = ["git", "-C", str(ROOT), "archive", "--end-of-options", commit, *_PRODUCT]
     packed = subprocess.run(command, capture_output=True, check=False)
     if packed.returncode:
@@ -35,7 +36,14 @@ def source_of(commit: str | None, target: Path) -> Path:
         raise ComparisonFailed(f"{commit!r} must be a commit of this clone ({reason})")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extractall(target, filter="tar")
-    return target / "src"
+    return _compiled(target)
+
+
+def _compiled(tree: Path) -> Path:
+    """Compile the loops of a tree, which has some from release 0.8 on."""
+    if (tree / _COMPILER).exists():
+        subprocess.run([sys.executable, tree / _COMPILER, "--if-possible"], check=True)
+    return tree / "src"
 
 
 class LoadClient:

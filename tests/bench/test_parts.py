@@ -24,6 +24,7 @@ from support.database_servers import find_postgresql
     ("part", "rows"),
     [
         ("capacity", 5),
+        ("records", 5),
         ("scale", 10),
         ("eventstore", 4),
         ("first_loads", 4),
