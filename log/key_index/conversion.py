@@ -160,11 +160,6 @@ class _Successor(KeyIndex):
         # It has missed no removal that the old store has not missed too.
         self.missed_through = Index(0)
 
-    def has_all(self, through_index: int) -> bool:
-        """Whether it has all batches through this one that are not deleted."""
-        first_missing = self.first_needed(self.covered_index + 1)
-        return first_missing is not None and first_missing > through_index
-
     def finish(self) -> Covered:
         """Add no more batches, and return the last one in the store."""
         self.stop()

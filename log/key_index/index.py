@@ -259,6 +259,11 @@ class KeyIndex:
         """Whether the next batches have to be passed to :meth:`add_older`."""
         return self.first_needed(self.covered_index + 1) is None
 
+    def has_all(self, through_index: int) -> bool:
+        """Whether it has all batches through this one that are not deleted."""
+        first_missing = self.first_needed(self.covered_index + 1)
+        return first_missing is not None and first_missing > through_index
+
     def add_older(self, batches: Iterable[Batch]) -> None:
         """Add the batches after ``covered_index``, or after deleted ones. Blocks. Raises as
         :meth:`advance`."""
@@ -514,7 +519,8 @@ class KeyIndex:
                 another thread has discarded it meanwhile, so neither a result nor an error counts.
         """
         discards = self.discards
-        if self._damage is not None or self._covered.last_index < through_index:
+        is_behind = self._covered.last_index < through_index and not self.has_all(through_index)
+        if is_behind or self._damage is not None:
             raise IndexBehind
         try:
             result = query()
