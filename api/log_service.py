@@ -119,7 +119,7 @@ _KeyedRequest = (
     quorumlog_pb2.AppendKeyedRequest
     | quorumlog_pb2.AppendKeyedGroupRequest
     | quorumlog_pb2.ReadKeyRequest
-    | quorumlog_pb2.FindRecordRequest
+    | quorumlog_pb2.GetRecordRequest
     | quorumlog_pb2.ListKeysRequest
     | quorumlog_pb2.TruncateKeyRequest
 )
@@ -536,11 +536,11 @@ class LogService:
             return pages_response({})
         return pages_response(await keyed.read_together([key_read_of(each) for each in requests]))
 
-    async def FindRecord(
-        self, request: quorumlog_pb2.FindRecordRequest, caller: Caller
-    ) -> quorumlog_pb2.FindRecordResponse:
+    async def GetRecord(
+        self, request: quorumlog_pb2.GetRecordRequest, caller: Caller
+    ) -> quorumlog_pb2.GetRecordResponse:
         found = read_key_response(await self._keyed(request).read_id(request.record_id)).records
-        return quorumlog_pb2.FindRecordResponse(record=found[0] if found else None)
+        return quorumlog_pb2.GetRecordResponse(record=found[0] if found else None)
 
     async def ListKeys(
         self, request: quorumlog_pb2.ListKeysRequest, caller: Caller

@@ -374,7 +374,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AppendKeyedStream": _APPEND,
         "AppendKeyedGroupStream": _APPENDS,
         "ReadKeyStream": _topic(READ, cost=costs.KEY_READS),
-        "FindRecord": _topic(READ, cost=costs.READS),
+        "GetRecord": _topic(READ, cost=costs.READS),
         "ListKeys": _topic(READ, cost=costs.READS),
         "TruncateKey": CallRule(_truncation, cost=costs.REQUEST),
     },

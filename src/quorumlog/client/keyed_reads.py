@@ -90,8 +90,8 @@ class ReadCalls:
         self, topic: str, partition: int, topic_id: TopicId, record_id: bytes
     ) -> RecordPage:
         """The record with this id, if there is one. Raises NodeTooOld before release 0.8."""
-        request = pb.FindRecordRequest(topic=topic, partition=partition, record_id=record_id)
-        method, kind = LOG_SERVICE + "FindRecord", pb.FindRecordResponse
+        request = pb.GetRecordRequest(topic=topic, partition=partition, record_id=record_id)
+        method, kind = LOG_SERVICE + "GetRecord", pb.GetRecordResponse
         response = await self._leader_calls.call(
             topic, partition, method, request, kind, self._timeout_s, topic_id=topic_id
         )

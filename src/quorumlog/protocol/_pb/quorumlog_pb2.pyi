@@ -313,7 +313,7 @@ class KeyedPage(_message.Message):
     end_offset: int
     def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ..., end_offset: _Optional[int] = ...) -> None: ...
 
-class FindRecordRequest(_message.Message):
+class GetRecordRequest(_message.Message):
     __slots__ = ("topic", "partition", "record_id", "topic_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
@@ -325,7 +325,7 @@ class FindRecordRequest(_message.Message):
     topic_id: int
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., record_id: _Optional[bytes] = ..., topic_id: _Optional[int] = ...) -> None: ...
 
-class FindRecordResponse(_message.Message):
+class GetRecordResponse(_message.Message):
     __slots__ = ("record",)
     RECORD_FIELD_NUMBER: _ClassVar[int]
     record: KeyedRecord
