@@ -1,5 +1,6 @@
 """The log: an ordered sequence of batches on disk, with the newest ones in memory."""
 
+from _thread import LockType
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
@@ -176,6 +177,11 @@ class Log(ReadableLog):
         """As ``scan``, with the batches encoded as in a ``fetch``."""
         matches, next_offset = self.scanner.next_matches(start, end, wanted, max_bytes)
         return matches.encoded(), next_offset
+
+    @property
+    def lock(self) -> LockType:
+        """Reads and appends hold it briefly. Callers may only ask whether it is locked."""
+        return self._state.lock
 
     # Batches that wait for the disk.
 

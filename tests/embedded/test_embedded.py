@@ -29,6 +29,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.config import LogConfig
+from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.types import RecordData
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
@@ -206,6 +207,33 @@ def test_bad_input_is_refused_and_changes_nothing() -> None:
     with pytest.raises(InvalidArgument, match="4194304"):
         log.append_batch([b"x" * 1_000_000] * 5)
     assert log.append(b"good") == 0
+
+
+def test_keys_can_be_asked_for_after_batches_were_deleted_that_the_index_never_had() -> None:
+    with quorumlog.open(None, key_index=True) as log:
+        log.append(b"value", key="key")
+        log.delete_before(log.end_offset)
+        log.housekeep()
+        log.truncate_key("key", 1)
+        assert (list(log.list_keys()), log.newest("key")) == ([], None)
+
+
+@pytest.mark.parametrize("free_bytes", [0, 100, 1000, 5000])
+def test_scavenging_on_a_full_disk_removes_the_deleted_records_or_raises(free_bytes: int) -> None:
+    def contents() -> list[bytes]:
+        return [disk.content(f"{DIRECTORY}/{name}") for name in disk.list_directory(DIRECTORY)]
+
+    disk, config = SimDisk(Random(1)), LogConfig(segment_bytes=4096)
+    with EmbeddedLog(disk, DIRECTORY, config, FixedClock(), open_key_store=MemoryKeyStore) as log:
+        log.append_batch([(b"gone", b"secret"), (b"gone", None), (b"kept", b"")])
+        disk.capacity_bytes = sum(map(len, contents())) + free_bytes
+        try:
+            log._scavenge()
+        except DiskFull:
+            disk.capacity_bytes = None
+            log._scavenge()
+        assert not any(b"secret" in content for content in contents())
+        disk.capacity_bytes = None
 
 
 def test_a_full_disk_rolls_back_the_append_and_the_log_continues() -> None:

@@ -82,6 +82,16 @@ def test_an_event_store_can_append_and_delete_events(factory, tmp_path):
     assert [each.id for each in recorder.select_notifications(1, 10)] == [1, 2, 3, 5]
 
 
+def test_an_aggregate_that_an_event_store_has_deleted_can_be_created_again(factory):
+    recorder = factory.application_recorder()
+    recorder.insert_events([event("order-1", 1), event("order-1", 2)])
+    recorder._log.append(None, key=b"order-1")
+    recorder.insert_events([event("order-1", 1)])
+    assert versions(recorder.select_events("order-1")) == [1]
+    with pytest.raises(IntegrityError):
+        recorder.insert_events([event("order-1", 1)])
+
+
 def test_versions_may_begin_anywhere_and_have_gaps(factory):
     order = uuid4()
     recorder = factory.application_recorder()

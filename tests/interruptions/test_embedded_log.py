@@ -214,6 +214,25 @@ def test_a_write_of_a_signal_handler_during_an_append_succeeds_or_is_refused(set
         assert sorted(offsets) == list(range(log.end_offset))
 
 
+@pytest.mark.parametrize("key_index", [False, True])
+def test_a_write_of_a_signal_handler_during_a_read_succeeds_or_is_refused(key_index, monkeypatch):
+    def write():
+        with suppress(WrongContext):
+            offsets.append(log.append(b"handler", key="other"))
+        with suppress(WrongContext):
+            log.flush()
+
+    monkeypatch.setattr("quorumlog.embedded.commit._READ_WAIT_S", 0.01)
+    with quorumlog.open(None, key_index=key_index) as log:
+        offsets = [log.append(b"program", key="key")]
+        for point in signal_points(KeyboardInterrupt):
+            with point.calling(write):
+                records = log.read_key("key") if key_index else log.read(0, end=1)
+                assert [record.value for record in records] == [b"program"]
+        assert offsets == list(range(log.end_offset))
+        assert len(offsets) > 10
+
+
 def test_each_call_has_a_sweep():
     # `close` is swept above. `backup` only passes the path of the log to `quorumlog.backup`.
     assert scenarios.unswept(EmbeddedLog, AsyncLog, LogFollower) == {"close", "backup"}

@@ -1,7 +1,7 @@
 """Event stores, when a signal handler raises or a task is cancelled."""
 
 import uuid
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from datetime import date
 from functools import partial
@@ -18,6 +18,7 @@ from quorumlog.eventstore import (
 )
 from support.swept_calls import (
     CLIENTS,
+    Program,
     Scenarios,
     check_read,
     connected,
@@ -77,6 +78,14 @@ async def a_load_is_whole(store, point):
 
     await interrupt(point, load)
     await load()
+
+
+@scenarios.of("find")
+async def a_search_by_id_can_be_repeated(store, point):
+    event = NewEvent(_EVENT, id=uuid.uuid4())
+    position = (await done(store.append(new_name(), event))).position
+    await interrupt(point, partial(store.find, event.id))
+    assert (await done(store.find(event.id))).position == position
 
 
 @scenarios.of("read")
@@ -175,6 +184,24 @@ def test_after_an_interruption(opened, name):
         program.run(done(store.close()))
 
 
+def test_an_interrupted_scavenging_loses_no_event(tmp_path):
+    """A new open completes a replacement of segments that was interrupted."""
+
+    async def scavenge(point):
+        path = tmp_path / new_name()
+        with open_event_store(path, types=_TYPES, fsync="never") as store:
+            stream, _ = await _filled(store)
+            store.truncate(stream, 1)
+            await interrupt(point, store.scavenge)
+            assert store.load(stream).version == 1
+        with open_event_store(path, types=_TYPES, fsync="never") as store:
+            store.scavenge()
+            assert [event.version for event in store.read_all()] == [1]
+
+    with closing(Program(is_async=False)) as program:
+        program.sweep(scavenge, sample=30)
+
+
 def test_a_store_opens_whole_after_a_repeated_close(opened):
     program, open_store = opened
     versions = []
@@ -191,4 +218,5 @@ def test_a_store_opens_whole_after_a_repeated_close(opened):
 
 def test_each_call_has_a_sweep():
     # These have their own tests, here and in other files of this folder.
-    assert scenarios.unswept(EventStore, AsyncEventStore) == {"close", "subscribe", "aggregates"}
+    unswept = {"close", "subscribe", "aggregates", "scavenge"}
+    assert scenarios.unswept(EventStore, AsyncEventStore) == unswept

@@ -170,7 +170,7 @@ def test_applications_of_eventsourcing_use_their_own_tokens(secured):
     assert tokens[0] not in bank.name
     log = bank.open("bank", None)
     try:
-        assert log.newest(b"key") is None
+        assert list(log.list_keys()) == []
     finally:
         log.close()
 

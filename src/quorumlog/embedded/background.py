@@ -129,10 +129,18 @@ class Cleaning:
         """Remove the records that tombstones and truncations have deleted so far, also if
         ``options`` has no compaction. Blocks. No maintenance may run meanwhile."""
         from quorumlog.log.cleaning.compaction_plan import Compaction
+        from quorumlog.log.cleaning.purge import is_ready
         from quorumlog.protocol.retention import Retention
 
+        next_index = self.log.next_index
         self.log.roll()
-        self.commits.flush()
+        self.commits.flush()  # which reports a full disk only to the appends that it rolls back
+        segments = [each for each in self.log.segments() if each.first_index < next_index]
+        if not all(is_ready(each, self.log) for each in segments):
+            raise DiskFull(
+                f"{self.directory} has no space for a new segment, so nothing was scavenged: "
+                "free some space, and scavenge again"
+            )
         settings = replace(self.options.compaction or Compaction(), keeps_history=True)
         self.compactor(settings).run_now(self.options.retention or Retention())
 

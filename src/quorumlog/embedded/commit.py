@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from threading import Lock, get_ident, main_thread
-from time import monotonic
+from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.embedded.watches import Watches
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.recent import PreparedBatch
 
 _FIRST_TERM = 1
+_READ_WAIT_S: Final = 1.0
 _KEPT_BATCHES: Final = 256
 """A thread that appends alone leaves up to twice this many batches in memory. Tens of thousands of
 small ones would keep the garbage collector busy."""
@@ -81,6 +82,7 @@ class GroupCommit:
     def __init__(self, log: Log, clock: Clock, on_written: Callable[[], None]) -> None:
         """``on_written`` is called after each flush that wrote something."""
         self._log = log
+        self._log_lock = log.lock
         self._clock = clock
         self._on_written = on_written
         self.on_full: Callable[[], object] = _nothing
@@ -144,7 +146,8 @@ class GroupCommit:
     def append(self, draft: Draft, expected_end: int | None) -> Offset:
         """As ``submit`` and ``commit``, for a log without a key index. A thread that is alone
         flushes at once, so it needs no ticket."""
-        if self._waiting or self.flush_mutex.locked() or self.mutex.locked():
+        is_busy = self.flush_mutex.locked() or self.mutex.locked() or self._log_lock.locked()
+        if is_busy or self._waiting:
             return self.commit(self.submit(draft, expected_end))
         with self.flush_mutex:
             with self.mutex:
@@ -269,11 +272,16 @@ class GroupCommit:
     def _check_not_reentered(self) -> None:
         """Refuse the write of a signal handler that would wait for the call it has interrupted."""
         is_busy = self.flush_mutex.locked() or self.mutex.locked() or self._gate.locked()
-        if is_busy and get_ident() == main_thread().ident and has_interrupted(__name__):
-            raise WrongContext(
-                "a signal handler cannot write to a log while it interrupts another write: set a "
-                "flag in the handler, and write after it has returned"
-            )
+        if is_busy and _has_interrupted(__name__):
+            raise _reentered("another write")
+        lock = self._log_lock
+        if lock.locked() and _has_interrupted("quorumlog.log."):
+            # The lock does not tell who has it. Another thread would soon release it.
+            deadline_s = monotonic() + _READ_WAIT_S
+            while lock.locked():
+                if monotonic() > deadline_s:
+                    raise _reentered("a read")
+                sleep(_READ_WAIT_S / 100)
 
     def _flush(self) -> DiskFull | None:
         """Flush, or roll the appends back and return why. The caller holds ``flush_mutex``."""
@@ -337,6 +345,17 @@ class GroupCommit:
         with suppress(DiskFull):
             self._log.flush()
         self.on_full()
+
+
+def _has_interrupted(module_prefix: str) -> bool:
+    return get_ident() == main_thread().ident and has_interrupted(module_prefix)
+
+
+def _reentered(call: str) -> WrongContext:
+    return WrongContext(
+        f"a signal handler cannot write to a log while it interrupts {call}: set a flag in the "
+        "handler, and write after it has returned"
+    )
 
 
 def _rolled_back(error: DiskFull) -> DiskFull:

@@ -82,10 +82,11 @@ class Streams:
     def _find(self, key: bytes, version: int) -> _Newest | None:
         """The newest record of ``key`` before an event with ``version``, as far as it is known."""
         newest = self._newest.get(key)
-        if newest is None and version > 1:
+        if newest is None:
             # Most aggregates begin with version 1. Nothing is read for those that are new.
-            newest = self._read_newest(key)
-        return newest
+            return self._read_newest(key) if version > 1 else None
+        # Only the log can refuse an event: the stream may have been deleted since.
+        return newest if version > newest.version else self._read_newest(key)
 
     def _read_newest(self, key: bytes) -> _Newest | None:
         record = self._reads.newest(key)

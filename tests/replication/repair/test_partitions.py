@@ -7,9 +7,11 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import HEADER_SIZE, Draft, decode_header
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.format.transaction_end import Outcome
+from quorumlog.log.key_index.paging import KeyRead
 from quorumlog.log.segments.paths import index_path_of
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.state_snapshot import snapshot_name
+from quorumlog.partition.key_reads import read_page
 from quorumlog.replication.catch_up.resync import quarantined_directories
 from quorumlog.replication.repair.damage import BUCKET, NO_COPY, Outlook
 from quorumlog.types import RecordData
@@ -92,8 +94,8 @@ async def test_a_replica_takes_the_batch_of_one_that_has_compacted_further(offse
         assert not cluster.replica("c").core.recovering
         rebuilt = cluster.nodes["c"].controller.key_indexes[cluster.group("t")]
         assert rebuilt is not index
-        records, _ = await rebuilt.read(b"c", 0, 10, reverse=False, min_offset=0)
-        assert len(records) == 1
+        await rebuilt.catch_up()
+        assert len((await read_page(rebuilt, KeyRead(b"c"))).records) == 1
 
 
 @simulated
@@ -110,7 +112,8 @@ async def test_a_replica_that_gives_up_its_log_gives_up_its_key_index():
         await cluster.wait(5)
         assert values_of(cluster.stored("c")) == NEWEST
         index = cluster.nodes["c"].controller.key_indexes[replica.group]
-        assert await index.truncation(b"c", 2) is None  # it has no entries of the older records
+        await index.catch_up()
+        assert index.recent.index.truncation(b"c", 2) is None  # it has no entries of older records
 
 
 async def with_many_segments(cluster, **config):

@@ -139,7 +139,7 @@ def _consequences(topic: str, plan: "AcceptLossResponse") -> Iterator[str]:
         yield (
             "unless the leader has applied a lost command, it is undone: a checkpoint or a fencing "
             "token goes back, and a Kafka transaction is aborted here, even if it was committed. "
-            "Deleted records and streams may return: delete them again"
+            "Deleted records and truncated events may return: remove them again"
         )
     if plan.sets_loss_guard:
         yield (
@@ -156,7 +156,8 @@ def _topic_consequences() -> Iterator[str]:
     yield (
         "an event stream or a key that had a record there loses it. If that was its newest, its "
         "version goes back: check these streams, and restart the writers that remember a version. "
-        "A lost deletion is undone: repeat it"
+        "A lost deletion is undone: repeat it, or if the stream was used again since, truncate it "
+        "before its first newer event"
     )
 
 

@@ -95,7 +95,7 @@ async def scavenge(client: "ClientParts", name: str, timeout_s: float | None) ->
             raise
         raise TimedOut(
             f"topic {name!r} was not scavenged within {timeout_s} s: it waits for "
-            f"{running.report.awaited}"
+            f"{running.report.awaited}. `quorumlog cluster status` shows whether something is wrong"
         ) from None
     if not report.is_complete:
         raise Unavailable(
