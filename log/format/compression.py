@@ -34,6 +34,7 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument, InvalidBatch
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
     CODEC_KAFKA,
@@ -170,8 +171,8 @@ def with_method(draft: Draft, name: str) -> Draft:
 def decompress(body: Buffer, codec: int, limit_bytes: int = MAX_BODY_BYTES) -> Buffer:
     """Return the plain body for ``body``. Without a codec, that is ``body`` itself.
 
-    Uses memory for about ``limit_bytes`` and a window, whatever the body says. Kafka's body takes
-    about 2 microseconds for each record, so the event loop of a node uses :func:`plain_in_steps`.
+    Uses memory for about ``limit_bytes`` and a window, whatever the body says. Kafka's body can
+    take microseconds for each record, so the event loop of a node uses :func:`plain_in_steps`.
 
     Raises:
         InvalidBatch: the codec is unknown, the body is damaged or truncated, data follows it, or
@@ -192,10 +193,10 @@ def plain_in_steps(
     data = yield from inflate(body, codec, work, limit_bytes)
     if not codec & CODEC_KAFKA:
         return data
-    _, layout, translation = _kafka_modules()
+    _, layout = _kafka_modules()
     # The limit of a record was checked by the leader, and can be another one in each cluster.
     no_limit = 2 * limit_bytes
-    plain: bytes = yield from translation.translate(
+    plain = yield from loops.from_kafka.translate(
         data, layout.fields_of(body), no_limit, limit_bytes, work
     )
     return plain
@@ -210,7 +211,7 @@ def inflate(
         return bytes(body)
     if codec == CODEC_ZSTD:
         return _from_frame(body, limit_bytes)
-    compression, layout, _ = _kafka_modules()
+    compression, layout = _kafka_modules()
     if codec in UNCOMPRESSED_KAFKA:
         return bytes(body[layout.FIELDS.size :])
     method = method_of(codec)
@@ -220,12 +221,21 @@ def inflate(
     return data
 
 
-@cache
-def _kafka_modules() -> tuple[ModuleType, ModuleType, ModuleType]:
-    """An import statement for each batch would cost more than a small batch does."""
-    from quorumlog.log.format.kafka import compression, layout, translation
+def uncompressed_kafka(body: Buffer, codec: int) -> Buffer:
+    """Kafka's ``body`` with decompressed records. Errors as :func:`decompress`."""
+    if codec in UNCOMPRESSED_KAFKA:
+        return body
+    _, layout = _kafka_modules()
+    layout.fields_of(body)  # raises if it is too short
+    return bytes(body[: layout.FIELDS.size]) + at_once(inflate(body, codec, WorkMeter()))
 
-    return compression, layout, translation
+
+@cache
+def _kafka_modules() -> tuple[ModuleType, ModuleType]:
+    """An import statement for each batch would cost more than a small batch does."""
+    from quorumlog.log.format.kafka import compression, layout
+
+    return compression, layout
 
 
 def for_any_reader(batch: Batch, work: WorkMeter) -> Generator[None, None, Batch]:

@@ -1,23 +1,28 @@
 """Decodes the records of a batch or a page together: as objects, or as one list for each field.
 
 The bodies of a page are joined, so that one loop decodes them all (``loops/plain/decoding.py``).
-Kafka's bodies have their own (``kafka/columns.py``).
+Kafka's bodies have their own (``loops/plain/from_kafka.py``).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_KAFKA, HEAD_CODEC_AT, SPARSE, BatchHeader
-from quorumlog.log.format.compression import MAX_DECODED_BYTES
+from quorumlog.log.format.compression import (
+    MAX_DECODED_BYTES,
+    UNCOMPRESSED_KAFKA,
+    uncompressed_kafka,
+)
 from quorumlog.log.format.loops import decoding
 from quorumlog.log.format.page import Joined, Page, check_count, wanted_among
-from quorumlog.log.format.record_forms import STORED, Fields, RecordForm, records_of
+from quorumlog.log.format.record_forms import STORED, Fields, RecordForm
 from quorumlog.log.format.records import plain_body
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
-    from quorumlog.log.format.kafka.columns import KafkaColumns
+    from quorumlog.log.format.loops.plain.from_kafka import ParsedBodies
 
 
 class RecordColumns:
@@ -29,14 +34,12 @@ class RecordColumns:
         CodecUnavailable: the library of the codec is not installed.
     """
 
-    __slots__ = ("_kafka", "_parsed", "_wanted", "end", "offsets", "timestamps_ms")
+    __slots__ = ("_parsed", "_wanted", "end", "offsets", "timestamps_ms")
 
-    def __init__(self, joined: Joined, kafka: "KafkaColumns | None" = None) -> None:
+    def __init__(self, joined: Joined, kafka: "ParsedBodies | None" = None) -> None:
         """With ``kafka``, the records are there, and not in the body of ``joined``."""
         data, offsets, timestamps_ms, self._wanted, self.end = joined
-        self._kafka = kafka
-        if kafka is None:
-            self._parsed = decoding.parse(data, len(offsets))
+        self._parsed = kafka or decoding.parse(data, len(offsets))
         self.offsets = offsets[self._wanted]
         self.timestamps_ms = timestamps_ms[self._wanted]
 
@@ -45,10 +48,7 @@ class RecordColumns:
         base_offset, kafka = header.base_offset, None
         offsets: Sequence[int] = range(base_offset, base_offset + header.record_count)
         if header.codec & CODEC_KAFKA:
-            from quorumlog.log.format.kafka.columns import KafkaColumns, add_records
-
-            kafka = KafkaColumns([], [], [], [])
-            add_records(kafka, body, header.codec, header.record_count)
+            kafka = loops.from_kafka.parse([uncompressed_kafka(body, header.codec)], [len(offsets)])
             body = b""
         else:
             deltas, body = plain_body(header, body)
@@ -72,26 +72,16 @@ class RecordColumns:
 
     def records(self, form: RecordForm = STORED) -> Iterator[Any]:
         """As :func:`records_of` returns them."""
-        if self._kafka is not None:
-            return records_of(self.fields(), self.offsets, self.timestamps_ms, form)
         return self._parsed.records(self._wanted, self.offsets, self.timestamps_ms, form)
 
     def values(self) -> Sequence[bytes | None]:
-        if self._kafka is not None:
-            return self._kafka.values[self._wanted]
         return self._parsed.values(self._wanted)
 
     def headers(self) -> Sequence[Mapping[str, bytes]]:
-        if self._kafka is not None:
-            return self._kafka.headers[self._wanted]
         return self._parsed.headers(self._wanted)
 
     def fields(self) -> Fields:
-        wanted = self._wanted
-        if self._kafka is not None:
-            values, keys, headers, times = self._kafka
-            return values[wanted], keys[wanted], headers[wanted], times[wanted]
-        return self._parsed.fields(wanted)
+        return self._parsed.fields(self._wanted)
 
 
 def _columns(page: Page, start: int) -> RecordColumns:
@@ -99,18 +89,26 @@ def _columns(page: Page, start: int) -> RecordColumns:
     if page.is_plain:
         return RecordColumns(page.joined(start))
     first = page.number_at(start)
-    codecs = [head[HEAD_CODEC_AT] for head in page.heads]
-    if not all(codec & CODEC_KAFKA for codec in set(codecs[first:])):
+    codecs = [head[HEAD_CODEC_AT] for head in page.heads[first:]]
+    if not all(codec & CODEC_KAFKA for codec in set(codecs)):
         return RecordColumns(page.joined(start))
-    # Every client imports this module, and most never meet such a body.
-    from quorumlog.log.format.kafka.columns import KafkaColumns, add_records
-
-    kafka = KafkaColumns([], [], [], [])
-    stop, size_bytes = first, 0
-    while stop < len(codecs) and size_bytes < MAX_DECODED_BYTES:
-        size_bytes += add_records(kafka, page.bodies[stop], codecs[stop], page.counts[stop])
-        stop += 1
-    offsets, timestamps_ms = page.places(first, stop, size_bytes)
+    bodies = page.bodies[first:]
+    if not set(codecs).issubset(UNCOMPRESSED_KAFKA):
+        bodies = _decompressed(bodies, codecs)
+    stop = first + len(bodies)
+    kafka = loops.from_kafka.parse(bodies, page.counts[first:stop])
+    offsets, timestamps_ms = page.places(first, stop, sum(map(len, bodies)))
     end = page.offset_of(stop)
     wanted = wanted_among(offsets, start, end)
     return RecordColumns(Joined(b"", offsets, timestamps_ms, wanted, end), kafka)
+
+
+def _decompressed(bodies: Sequence[Buffer], codecs: Sequence[int]) -> list[Buffer]:
+    """The first of Kafka's ``bodies``, until they have ``MAX_DECODED_BYTES``."""
+    taken, size_bytes = [], 0
+    for body, codec in zip(bodies, codecs, strict=True):
+        taken.append(uncompressed_kafka(body, codec))
+        size_bytes += len(taken[-1])
+        if size_bytes >= MAX_DECODED_BYTES:
+            break
+    return taken

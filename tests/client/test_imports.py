@@ -59,7 +59,7 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
         *("status.safety", "status.survey", "tiering.identity", "tiering.uploads"),
         *("tiering.erasure", "metadata.level_raise"),
         *("status.reports.copies", "status.backlogs"),
-        *("log.format.kafka.translation", "replication.repair.mender"),
+        *("log.format.loops.plain.from_kafka", "replication.repair.mender"),
         *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
         *("eventstore.aggregates.engine", "eventstore.aggregates.snapshots", "eventstore.aio"),
         *("eventstore.subscription", "runtime.cursor"),

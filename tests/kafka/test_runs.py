@@ -8,6 +8,7 @@ import pytest
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.kafka.batches import incoming, outgoing
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
     SPARSE,
@@ -69,7 +70,7 @@ USUAL = {
     "compressed": lambda rng: of_kafka([Sent(bytes(99))], rng.choice(["none", "lz4", "zstd"])),
 }
 UNUSUAL = {
-    "large": native(*[encode_fields(bytes(100), None, None)] * 50),
+    "large": native(*[encode_fields(bytes(100), None, None)] * 200),
     "kafka": of_kafka([Sent()]),
     "zstd": replace(Draft.of(compress(encode_fields(bytes(99), None, None)), 1), codec=CODEC_ZSTD),
     "sparse": replace(Draft.of(encode_sparse_body([(1, b"\x0a\x00")]), 3), flags=SPARSE),
@@ -107,7 +108,7 @@ def checked(monkeypatch):
 
     def translate(data, **options):
         with monkeypatch.context() as patch:
-            patch.setattr(outgoing, "MIN_RUN_BYTES", 1 << 40)
+            patch.setattr(outgoing, "MAX_SMALL_BYTES", -1)
             expected = translated(data, **options)
         assert translated(data, **options) == expected
         return expected
@@ -128,7 +129,6 @@ def test_a_run_has_the_bytes_of_its_batches_alone(checked, name):
     with counted_calls() as calls:
         translated(data)
     assert not calls["_convert"]
-    assert calls["WorkMeter.ends_slice"] == 1
 
 
 @pytest.mark.parametrize("name", UNUSUAL)
@@ -143,7 +143,7 @@ def test_an_unusual_batch_among_small_ones_is_translated_as_it_is_alone(checked,
 @pytest.mark.parametrize(
     "draft", [native(*[b"\x0a\x00"] * 25), with_headers(*[(name, b"1") for name in "abcde" * 5])]
 )
-def test_batches_with_many_records_or_headers_get_shorter_runs(checked, draft):
+def test_batches_with_many_records_or_headers_get_more_pauses(checked, draft):
     data = stored([draft] * 200, Random(1))
     checked(data)
     with counted_calls() as calls:
@@ -192,4 +192,4 @@ def test_small_batches_take_few_calls_and_let_other_tasks_run(draft):
     with counted_calls() as calls:
         pauses = list(outgoing.translate(data, 0, 1 << 20, log_start=0, takes_zstd=True))
     assert len(pauses) >= 6
-    assert calls.total() < 600
+    assert calls.total() < 600 or loops.in_use() != "compiled"

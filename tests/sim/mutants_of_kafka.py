@@ -242,7 +242,7 @@ def _empty_batch_for_a_hole(translate: Any) -> Any:
         if batches or hole_end <= offset:
             return batches, end
         no_times = layout.NO_TIME, layout.NO_TIME
-        return [outgoing._batch(offset, hole_end, -1, 0, no_times, 0, [])], hole_end
+        return [outgoing._head(offset, hole_end, -1, 0, no_times, 0, b"")], hole_end
 
     return wrong
 

@@ -49,6 +49,7 @@ class _Recorder:
 
 def _use(result, known, rng):
     if not type(result).__module__.startswith("quorumlog.log.format.loops.compiled."):
+        _exhaust(result)  # a generator has run nothing yet
         return
     methods = [getattr(result, name) for name in dir(result) if not name.startswith("_")]
     for method in filter(callable, methods):

@@ -9,10 +9,8 @@ functions are generators: they yield when ``work`` says that other tasks should 
 bytes. ``work`` adds up the estimated time, and ``ends_slice`` is True when a pause is due.
 """
 
-import struct
 import zlib
-from collections.abc import Generator, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Generator, Iterator
 from types import ModuleType
 from typing import Final
 
@@ -58,8 +56,6 @@ _LZ4_CONTENT_SIZE: Final = 0x08
 _LZ4_CONTENT_CHECKSUM: Final = 0x04
 _LZ4_DICTIONARY: Final = 0x01
 """The bits of the byte after the magic of an lz4 frame."""
-_LZ4_USUAL_FLAGS: Final = 0x60
-"""Version 1, with independent blocks and no optional field."""
 _LZ4_BLOCK_SIZE_MASK: Final = 0x7FFF_FFFF
 _LZ4_EMPTY_BLOCKS: Final = (0x8000_0000, 1)
 """The size field of a block without content, uncompressed and compressed. Java takes either for
@@ -77,8 +73,6 @@ RECHECKED_METHODS: Final = (GZIP, LZ4)
 """The methods for which :func:`is_portable_body` can be false."""
 _METHOD_AT: Final = 1
 """The lower byte of the attributes, with which a body begins."""
-_OPENING: Final = struct.Struct(f"<xB{FIELDS.size - 2}x3xBB2xI")
-"""Of a body: that byte, the flags of gzip, the flags of lz4, and the size of its first block."""
 
 _MAX_BLOCKS: Final = 1024
 """Of one frame of lz4 or zstd. A body of 4 MiB has at most 64 blocks of the usual sizes."""
@@ -163,28 +157,6 @@ def is_portable_body(body: Buffer) -> bool:
     forms of lz4 and gzip that are not."""
     method = body[_METHOD_AT] & METHOD_MASK
     return method not in RECHECKED_METHODS or is_portable(body[FIELDS.size :], method)
-
-
-def are_portable_bodies(bodies: Sequence[bytes]) -> bool:
-    """As :func:`is_portable_body` for many small bodies, but several times faster. They have few
-    different openings, which show that they are portable if they are the usual ones."""
-    with suppress(struct.error):  # a body is shorter than an opening
-        openings = set(zip(map(_OPENING.unpack_from, bodies), map(len, bodies), strict=True))
-        if all(_is_usual(opening, size_bytes) for opening, size_bytes in openings):
-            return True
-    return all(map(is_portable_body, bodies))
-
-
-def _is_usual(opening: tuple[int, ...], size_bytes: int) -> bool:
-    """Whether a body is portable by its ``_OPENING`` and its size alone."""
-    attributes, gzip_flags, lz4_flags, block = opening
-    if attributes & METHOD_MASK == GZIP:
-        return not gzip_flags & _GZIP_TEXTS
-    if attributes & METHOD_MASK == LZ4:
-        # Only the four bytes that end the frame follow its first block.
-        is_one_block = size_bytes == _OPENING.size + (block & _LZ4_BLOCK_SIZE_MASK) + 4
-        return lz4_flags == _LZ4_USUAL_FLAGS and is_one_block
-    return True
 
 
 def _is_one_lz4_frame(data: Buffer) -> bool:

@@ -13,6 +13,7 @@ import struct
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidBatch
+from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 
 PREFIX: Final = struct.Struct(">qiibI")
@@ -27,11 +28,15 @@ LENGTH_END: Final = 12
 """The length of a batch counts the bytes from this byte position on."""
 PREFIX_REST_BYTES: Final = PREFIX.size - LENGTH_END
 """So it counts these bytes, and the body."""
+MIN_COMPRESSED_BYTES: Final = FIELDS.size + 4
+"""No body with compressed records is shorter."""
 
 MAGIC: Final = 2
 MAGIC_AT: Final = 16
 """The byte position of the magic in a batch."""
 NO_TIME: Final = -1
+ALL_TIMES: Final = range(MIN_TIME_MS, MAX_TIME_MS + 1)
+"""The event times that a record can have."""
 NO_PRODUCER: Final = (-1, -1, -1)
 """The producer id, producer epoch and base sequence of a batch that has none."""
 

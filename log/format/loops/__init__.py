@@ -19,12 +19,16 @@ from quorumlog.runtime.system import NO_EXTENSIONS
 SUBJECTS: Final = (
     "decoding",
     "encoding",
+    "from_kafka",
+    "to_kafka",
 )
 
 # PyInstaller also finds the twins through these imports.
 if TYPE_CHECKING:
     from quorumlog.log.format.loops.plain import decoding as decoding
     from quorumlog.log.format.loops.plain import encoding as encoding
+    from quorumlog.log.format.loops.plain import from_kafka as from_kafka
+    from quorumlog.log.format.loops.plain import to_kafka as to_kafka
 else:
 
     def __getattr__(name: str) -> ModuleType:

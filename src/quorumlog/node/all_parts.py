@@ -59,8 +59,6 @@ import quorumlog.groups.stores.moving
 import quorumlog.log.cleaning.compaction
 import quorumlog.log.filtering.scanner
 import quorumlog.log.following.follower
-import quorumlog.log.format.kafka.columns
-import quorumlog.log.format.kafka.translation
 import quorumlog.log.holes.flipped_bits
 import quorumlog.log.key_index.conversion
 import quorumlog.log.key_index.runs.store

@@ -9,6 +9,7 @@ import pytest
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.kafka.batches import incoming
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
     MAX_RECORDS_PER_BATCH,
@@ -122,8 +123,13 @@ def test_compressed_batches_are_decoded_in_parts_of_limited_size():
     assert [record[0] for record in read(data)] == list(range(10))
 
 
+# The plain twin has a call for each varint of Kafka's records.
+KAFKA_CALLS = 0 if loops.in_use() == "compiled" else 12
+
+
 @pytest.mark.parametrize(
-    ("kinds", "calls_per_batch"), [(["plain"], 0), (["plain", "gap"], 0.5), (["kafka"], 3)]
+    ("kinds", "calls_per_batch"),
+    [(["plain"], 0), (["plain", "gap"], 0.5), (["kafka"], KAFKA_CALLS)],
 )
 def test_a_batch_costs_few_calls(kinds, calls_per_batch):
     rng, batches, offset = random.Random(1), [], 0

@@ -9,6 +9,8 @@ from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy
 
+from fastcrc.crc32 import iscsi as library_crc32c
+
 cdef extern from *:
     """
     #define quorumlog_new_tuple(kind, arguments) \
@@ -137,6 +139,60 @@ cdef inline bint are_equal(Reader one, Reader other) noexcept:
     return not has_more(one) or not memcmp(one.data + one.at, other.data + other.at, size_of(one))
 
 
+cdef inline uint64_t little_endian_at(Reader reader, Py_ssize_t at, int size) except? 0xBAD:
+    """The number in `size` bytes, up to 8, that begin `at` bytes after the reader's position."""
+    cdef uint64_t number = 0
+    cdef int count
+    if not (0 <= size <= 8 and 0 <= at <= size_of(reader) - size):
+        raise Unusual
+    for count in range(size):
+        number |= <uint64_t> reader.data[reader.at + at + count] << 8 * count
+    return number
+
+
+# -- checksums -------------------------------------------------------------------------------------
+
+cdef extern from *:
+    """
+    #if defined(__x86_64__) && defined(__GNUC__) && (defined(__linux__) || defined(__APPLE__))
+    #define quorumlog_has_crc32c() __builtin_cpu_supports("sse4.2")
+    __attribute__((target("sse4.2"), unused))
+    static uint32_t quorumlog_crc32c(const uint8_t *data, Py_ssize_t size) {
+        uint64_t crc = 0xFFFFFFFF, word;
+        for (; size >= 8; data += 8, size -= 8) {
+            memcpy(&word, data, 8);
+            crc = __builtin_ia32_crc32di(crc, word);
+        }
+        for (; size > 0; data++, size--)
+            crc = __builtin_ia32_crc32qi((uint32_t) crc, *data);
+        return ~(uint32_t) crc;
+    }
+    #else
+    #define quorumlog_has_crc32c() 0
+    #define quorumlog_crc32c(data, size) 0
+    #endif
+    """
+    bint quorumlog_has_crc32c()
+    unsigned int quorumlog_crc32c(const uint8_t* data, Py_ssize_t size)
+
+cdef extern from "Python.h":
+    object PyMemoryView_FromMemory(char* data, Py_ssize_t size, int flags)
+    int PyBUF_READ
+
+cdef enum:
+    MAX_INLINE_CRC_BYTES = 2048  # above this, the wider instructions of fastcrc pay for its call
+
+
+cdef inline int64_t crc32c_of(Reader reader) except -1:
+    if not has_more(reader):
+        return 0
+    cdef const uint8_t* data = reader.data + reader.at
+    if size_of(reader) <= MAX_INLINE_CRC_BYTES and quorumlog_has_crc32c():
+        return quorumlog_crc32c(data, size_of(reader))
+    # A copy, or a view of the owner, would be slower. The library does not keep this view.
+    return library_crc32c(PyMemoryView_FromMemory(<char*> data, size_of(reader), PyBUF_READ))
+
+
 # -- writing ---------------------------------------------------------------------------------------
 
 cdef inline uint64_t zigzag_of(int64_t number) noexcept:
@@ -202,6 +258,21 @@ cdef class Writer:
 
     cdef inline void clear(self) noexcept:
         self.size = 0
+
+    cdef inline int put_big_endian(self, int64_t number, int size) except -1:
+        """The lowest `size` bytes of `number`, up to 8."""
+        cdef int count
+        if not 0 <= size <= 8:
+            raise Unusual
+        self.reserve(size)
+        for count in range(size):
+            self.data[self.size + count] = number >> 8 * (size - 1 - count) & 0xFF
+        self.size += size
+        return 0
+
+    cdef inline Reader reader(self) noexcept:
+        """It is valid only until the next write."""
+        return Reader(self.data, 0, self.size)
 
     cdef inline bytes result(self):
         return PyBytes_FromStringAndSize(<const char*> self.data, self.size)

@@ -7,7 +7,7 @@ own body in four cases:
 - The cluster has a lower level. The body is then not compressed, as with release 0.3.
 - The topic has a key index, which adds versions to the body.
 - The topic has ``LogAppendTime``. Our body has no times then, so the time of the append counts.
-- The batch is not a usual one (``log/format/kafka/check.py``).
+- The batch is not a usual one (``check`` in ``log/format/loops/plain/from_kafka.py``).
 
 The functions are generators that yield no values. Each ``yield`` is a pause in which the caller
 (``in_steps``) can let other tasks run, and the result is the generator's return value.
@@ -32,16 +32,14 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import pack
 from quorumlog.log.format.kafka import compression, layout
-from quorumlog.log.format.kafka.check import check
 from quorumlog.log.format.kafka.errors import BatchTooLarge as BatchTooLarge
 from quorumlog.log.format.kafka.errors import InvalidRecord as InvalidRecord
 from quorumlog.log.format.kafka.errors import InvalidTimestamp as InvalidTimestamp
 from quorumlog.log.format.kafka.errors import OldFormat as OldFormat
 from quorumlog.log.format.kafka.layout import BodyFields
-from quorumlog.log.format.kafka.translation import translate
 from quorumlog.log.format.kafka.work import WorkMeter
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, UNCOMPRESSED
-from quorumlog.log.format.record_cut import Unusual
+from quorumlog.log.format.loops import from_kafka
 from quorumlog.metadata.levels import LEVEL_0_4
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol.topic_config import AS_PRODUCED
@@ -126,12 +124,12 @@ def draft_of(
     if sent_method:
         plain = yield from compression.decompress(data, sent_method, batch_bytes, work)
         record_bytes = min(record_bytes, rules.max_decompressed_bytes)
-    try:
-        if not form.keeps_body or rules.times is None:
-            raise Unusual
-        smallest_ms, largest_ms = yield from check(plain, sent, record_bytes, batch_bytes, work)
-        if smallest_ms < rules.times.start or largest_ms >= rules.times.stop:
-            raise Unusual  # the translation names the error
+    bounds = None
+    if form.keeps_body and rules.times is not None:
+        bounds = yield from from_kafka.check(plain, sent, record_bytes, batch_bytes, work)
+    # For a time that the topic refuses, the translation names the error.
+    if bounds and rules.times and bounds[0] in rules.times and bounds[1] in rules.times:
+        smallest_ms, largest_ms = bounds
         is_changed = method != sent_method or not compression.is_portable(data, method)
         if is_changed:
             data = yield from compression.compress(plain, method, work)
@@ -140,16 +138,12 @@ def draft_of(
             corrected = sent._replace(attributes=method, largest_time_ms=largest_ms)
             body = layout.FIELDS.pack(*corrected) + data
             checksum = crc32c(body)
-        if len(body) > batch_bytes:
-            raise Unusual
-        codec = CODEC_KAFKA | method
-        if smallest_ms == sent.base_time_ms:
-            codec |= CODEC_BOUNDED
-    except Unusual:
-        translated = yield from _translated(plain, sent, record_bytes, batch_bytes, rules, work)
-        body, codec = yield from pack(translated, method, work)
-        checksum = crc32c(body)
-    return _draft(body, checksum, codec, sent)
+        if len(body) <= batch_bytes:
+            bounded = CODEC_BOUNDED if smallest_ms == sent.base_time_ms else 0
+            return _draft(body, checksum, CODEC_KAFKA | method | bounded, sent)
+    translated = yield from _translated(plain, sent, record_bytes, batch_bytes, rules, work)
+    body, codec = yield from pack(translated, method, work)
+    return _draft(body, crc32c(body), codec, sent)
 
 
 def fields_in(records: Buffer) -> BodyFields:
@@ -165,9 +159,10 @@ def _translated(
     rules: BatchRules,
     work: WorkMeter,
 ) -> Generator[None, None, bytes]:
-    """As :func:`translate`, with errors that say how the topic's settings of sizes apply."""
+    """Translate, with errors that say how the topic's settings of sizes apply."""
+    steps = from_kafka.translate(plain, sent, record_bytes, batch_bytes, work, rules.times)
     try:
-        return (yield from translate(plain, sent, record_bytes, batch_bytes, work, rules.times))
+        return (yield from steps)
     except RecordTooLarge as error:
         if sent.attributes & METHOD_MASK and record_bytes == rules.max_decompressed_bytes:
             raise InvalidRecord(f"max.decompressed.message.bytes is exceeded: {error}") from error

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from quorumlog.broker.broker import Broker
 from quorumlog.kafka.settings import definitions as names
 from quorumlog.kafka.settings.definitions import FOR_PRODUCERS, MAX_INT, MAX_LONG, is_valid
-from quorumlog.log.format.kafka.translation import ALL_TIMES
+from quorumlog.log.format.kafka.layout import ALL_TIMES
 
 
 class BatchRules(NamedTuple):
