@@ -1,64 +1,42 @@
 """The page: consecutive batches of one log that a reader checks and decodes together.
 
 A service appends one record at a time, so most batches have one record. An object and a few calls
-for each batch would cost ten times as much as its record. So a page has a sequence for each header
-field, and its bodies are joined and parsed in one call (``record_columns.py``). Small batches are
-verified in runs (``runs.py``), and all others in one loop.
+for each batch would cost ten times as much as its record. So a page keeps the stored bytes, and an
+array for each header field that readers need. One loop verifies its batches
+(``loops/plain/runs.py``), and its bodies are joined and parsed in one call (``record_columns.py``).
 """
 
-import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate, chain, repeat
+from itertools import chain, repeat
 from operator import add
 from typing import Final, NamedTuple
 
-from fastcrc.crc32 import iscsi as crc32c
-
-from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, QuorumlogError
+from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError
 from quorumlog.log.format.batch import (
-    GAP_SHAPE,
     HEAD_CODEC_AT,
     HEAD_FLAGS_AT,
     HEADER_SIZE,
-    INTACT_CRC,
-    LOW_SHAPE_BITS,
-    MAGIC,
     MAX_COPIED_BYTES,
-    MAX_RECORDS_PER_BATCH,
-    PLAIN_SHAPE,
-    SHAPE_CODEC_SHIFT,
     SPARSE,
     Batch,
     Kind,
-    iterate_batches,
+    decode_batches,
+    join_batches,
     verified_header,
 )
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
+from quorumlog.log.format.loops import runs
 from quorumlog.log.format.records import parse_records, plain_body
-from quorumlog.log.format.runs import (
-    BASE_OFFSET_AT,
-    MIN_RUN_BYTES,
-    TIMESTAMP_AT,
-    Run,
-    cut,
-    find_run,
-)
 from quorumlog.types import Buffer
 
 PAGE_RECORDS: Final = 500
 """A page ends with the batch that gives it this many offsets. A batch is never divided."""
 
-_PAGE_OBJECT_BYTES: Final = 900
-_BATCH_OBJECT_BYTES: Final = 200
-_PACKED_BATCH_BYTES: Final = 32
-_ONE_RECORD: Final = [1]
+_PAGE_OBJECT_BYTES: Final = 1060
+_ROW_BYTES: Final = 40
 _FIRST: Final = slice(0, 1)
 _NO_END: Final = 1 << 65
-_FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
-"""Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
-_DENSE_SHAPES: Final = frozenset(PLAIN_SHAPE | codec << SHAPE_CODEC_SHIFT for codec in range(256))
-"""The shapes of RECORDS batches without flags."""
 
 
 class Joined(NamedTuple):
@@ -85,58 +63,93 @@ class Page:
     first batch may begin before ``start``, and the last one may end after ``next_offset``.
 
     Attributes:
-        heads: the encoded headers.
         counts: the number of offsets of each batch.
         is_plain: no batch has a codec or is sparse, so the bodies can be joined as they are.
     """
 
     __slots__ = (
+        "_bodies",
+        "_body_positions",
+        "_data",
+        "_heads",
+        "_lengths",
         "base_offsets",
-        "bodies",
         "counts",
-        "heads",
         "is_plain",
         "next_offset",
         "start",
         "timestamps_ms",
     )
 
-    def __init__(self, offset: int) -> None:
+    def __init__(
+        self, offset: int, data: Buffer = b"", rows: Sequence[int] = (), is_plain: bool = True
+    ) -> None:
+        """``rows`` describe the batches in ``data``, as ``runs.take`` returns them."""
         self.start = self.next_offset = offset
-        self.is_plain = True
-        self.heads: Sequence[bytes] = ()
-        self.bodies: Sequence[Buffer] = ()
-        self.base_offsets: Sequence[int] = ()
-        self.counts: Sequence[int] = ()
-        self.timestamps_ms: Sequence[int] = ()
+        self.is_plain = is_plain
+        self._body_positions = rows[0::5]
+        self._lengths = rows[1::5]
+        self.base_offsets = rows[2::5]
+        self.counts = rows[3::5]
+        self.timestamps_ms = rows[4::5]
+        # Small batches are copied, so that their page does not keep a whole response alive.
+        self._data = bytes(data) if len(data) <= MAX_COPIED_BYTES * len(self.counts) else data
+        self._heads: Sequence[bytes] | None = None
+        self._bodies: Sequence[Buffer] | None = None
 
     @staticmethod
-    def of_batches(batches: Sequence[Batch], end: int) -> "Page":
-        """The page with the records before ``end`` of some RECORDS batches that were verified."""
-        page = Page(batches[0].header.base_offset)
-        page.next_offset = end
-        rows = []
+    def of_batches(batches: Sequence[Batch], end: int, data: Buffer | None = None) -> "Page":
+        """The page with the records before ``end`` of some RECORDS batches that were verified.
+        ``data`` has their encoding."""
+        rows: list[int] = []
+        is_plain, at = True, 0
         for batch in batches:
-            header = batch.header
+            header, length = batch.header, len(batch.body)
             if header.codec or header.flags & SPARSE:
-                page.is_plain = False
-            place = header.base_offset, header.record_count, header.timestamp_ms
-            rows.append((bytes(batch.head), batch.body, *place))
-        columns = zip(*rows, strict=True)
-        page.heads, page.bodies, page.base_offsets, page.counts, page.timestamps_ms = columns
+                is_plain = False
+            at += HEADER_SIZE
+            rows += at, length, header.base_offset, header.record_count, header.timestamp_ms
+            at += length
+        encoded = memoryview(join_batches(batches)) if data is None else data
+        page = Page(batches[0].header.base_offset, encoded, rows, is_plain)
+        page.next_offset = end
         return page
 
     def __len__(self) -> int:
         return len(self.counts)
 
     @property
+    def is_lone(self) -> bool:
+        """Whether it is one plain record. A reader at the end of a log gets many such pages."""
+        return self.is_plain and len(self.counts) == 1 and self.counts[0] == 1
+
+    @property
+    def heads(self) -> Sequence[bytes]:
+        """The encoded headers. Most readers need no object for a batch, so these are cut out at
+        their first use, like ``bodies``."""
+        if self._heads is None:
+            data = self._data
+            self._heads = [bytes(data[at - HEADER_SIZE : at]) for at in self._body_positions]
+        return self._heads
+
+    @property
+    def bodies(self) -> Sequence[Buffer]:
+        if self._bodies is None:
+            data, places = self._data, zip(self._body_positions, self._lengths, strict=True)
+            bodies = [data[at : at + length] for at, length in places]
+            if not isinstance(data, bytes):
+                bodies = [bytes(each) if len(each) <= MAX_COPIED_BYTES else each for each in bodies]
+            self._bodies = bodies
+        return self._bodies
+
+    @property
     def size_bytes(self) -> int:
-        return HEADER_SIZE * len(self.counts) + sum(map(len, self.bodies))
+        return HEADER_SIZE * len(self.counts) + sum(self._lengths)
 
     @property
     def overhead_bytes(self) -> int:
         """An estimate of the memory that its objects take beyond ``size_bytes``."""
-        return _PAGE_OBJECT_BYTES + _BATCH_OBJECT_BYTES * len(self.counts)
+        return _PAGE_OBJECT_BYTES + _ROW_BYTES * len(self.counts)
 
     @property
     def offset_count(self) -> int:
@@ -168,13 +181,12 @@ class Page:
         Raises:
             InvalidBatch, CodecUnavailable: the first of these batches cannot be decompressed.
         """
-        if self.is_plain and self.counts == _ONE_RECORD and start == self.start:
-            # A reader at the end of the log gets such a page for each record.
-            lone = bytes(self.bodies[0])
+        if self.is_lone and start == self.start:
+            lone = self.joined_bodies(0)
             return Joined(lone, self.base_offsets, self.timestamps_ms, _FIRST, self.next_offset)
         first = self.number_at(start)
         if self.is_plain:
-            return self._dense(self._bodies_from(first), first, len(self.counts), start)
+            return self._dense(self.joined_bodies(first), first, len(self.counts), start)
         bodies: list[Buffer] = []
         sparse: dict[int, Sequence[int]] = {}
         size_bytes = 0
@@ -196,8 +208,14 @@ class Page:
             return self._sparse(b"".join(bodies), range(first, first + len(bodies)), sparse, start)
         return self._dense(b"".join(bodies), first, first + len(bodies), start)
 
-    def _bodies_from(self, number: int) -> bytes:
-        return b"".join(self.bodies[number:])
+    def joined_bodies(self, first: int) -> bytes:
+        """The stored bodies of the batches from the number ``first`` on."""
+        if len(self.counts) == first + 1:
+            at = self._body_positions[first]
+            return bytes(self._data[at : at + self._lengths[first]])
+        if isinstance(self._data, bytes):
+            return runs.join(self._data, self._body_positions[first:], self._lengths[first:])
+        return b"".join(self.bodies[first:])  # which copies large ones only once
 
     def _dense(self, body: bytes, first: int, stop: int, start: int) -> Joined:
         """``body`` has a record for each offset of the batches ``[first, stop)``."""
@@ -237,42 +255,6 @@ class Page:
         return offsets, list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
 
 
-class _PackedPage(Page):
-    """A page of small plain batches, whose headers and bodies are already joined.
-
-    A consumer holds many pages, and most need no object for any batch. So ``heads`` and ``bodies``
-    are cut out only when they are first used. That halves the memory.
-    """
-
-    __slots__ = ("_joined_bodies", "_lengths", "_table")
-
-    def __init__(self, run: Run, numbers: slice) -> None:
-        self.is_plain = True
-        self._table = run.table[numbers.start * HEADER_SIZE : numbers.stop * HEADER_SIZE]
-        self._joined_bodies = b"".join(run.bodies[numbers])
-        self._lengths = run.lengths[numbers]
-
-    def __getattr__(self, name: str) -> Sequence[bytes]:
-        if name == "heads":
-            self.heads = cut(self._table, [HEADER_SIZE] * len(self))
-            return self.heads
-        if name == "bodies":
-            self.bodies = bodies = cut(self._joined_bodies, self._lengths)
-            return bodies
-        raise AttributeError(name)
-
-    @property
-    def size_bytes(self) -> int:
-        return len(self._table) + len(self._joined_bodies)
-
-    @property
-    def overhead_bytes(self) -> int:
-        return _PAGE_OBJECT_BYTES + _PACKED_BATCH_BYTES * len(self.counts)
-
-    def _bodies_from(self, number: int) -> bytes:
-        return self._joined_bodies[sum(self._lengths[:number]) :]
-
-
 def wanted_among(offsets: Sequence[int], start: int, end: int) -> slice:
     """The part of ``offsets`` in ``[start, end)``. After compaction, some are missing."""
     return slice(bisect_left(offsets, start), bisect_left(offsets, end))
@@ -286,7 +268,7 @@ def check_count(record_count: int, size_bytes: int) -> None:
         )
 
 
-def pages_of(data: bytes, offset: int, end: int | None = None) -> Iterator[Page]:
+def pages_of(data: Buffer, offset: int, end: int | None = None) -> Iterator[Page]:
     """Verify the batches in ``data``, and iterate over pages with the offsets ``[offset, end)``.
 
     A page without batches only says that the offsets before its ``next_offset`` were removed. The
@@ -297,123 +279,34 @@ def pages_of(data: bytes, offset: int, end: int | None = None) -> Iterator[Page]
         ProtocolError: a batch is corrupt, or offsets are missing. The earlier batches were yielded.
     """
     end = _NO_END if end is None else end
-    at = 0
+    view, at = memoryview(data), 0
     while at < len(data) and offset < end:
-        run = None
-        if len(data) - at >= MIN_RUN_BYTES:
-            max_batches = min(PAGE_RECORDS, end - offset)
-            run = find_run(data, at, len(data), max_batches, _DENSE_SHAPES, with_bodies=True)
-        if run is not None and (pages := _pages_of_run(run, offset, end)):
-            at, offset = run.end, pages[-1].next_offset
-            yield from pages
-            continue
-        page = Page(offset)
-        try:
-            at = _fill(page, data, at, end)
-        except QuorumlogError:
-            yield page
-            raise
-        offset = page.next_offset
+        next_at, next_offset, is_plain, rows = runs.take(data, at, offset, end, PAGE_RECORDS)
+        if next_at > at:
+            page = Page(offset, view[at:next_at], rows, is_plain)
+        else:
+            (batch,) = decode_batches(view, at, at + 1)
+            next_at, next_offset = at + batch.size_bytes, max(batch.header.next_offset, offset)
+            page = _page_of_unusual(batch, view[at:next_at], offset, end)
+        page.next_offset = next_offset if next_offset < end else end
+        if not page.counts or page.base_offsets[0] > offset:  # the first offsets were removed
+            page.start = page.offset_of(0)
+        at, offset = next_at, page.next_offset
         yield page
 
 
-def _pages_of_run(run: Run, offset: int, end: int) -> list[Page]:
-    """The pages with the offsets before ``end``. There are none unless the batches of ``run`` cover
-    all offsets from ``offset`` on."""
-    *expected, next_offset = accumulate(run.counts, initial=offset)
-    base_offsets = run.column(BASE_OFFSET_AT, "Q")
-    if base_offsets.tolist() != expected:
-        return []
-    timestamps_ms = run.column(TIMESTAMP_AT, "Q")
-    is_plain = not run.table[HEAD_CODEC_AT::HEADER_SIZE].strip(b"\0")
-    pages, first = [], 0
-    while offset < min(next_offset, end):
-        numbers = slice(first, bisect_left(expected, min(offset + PAGE_RECORDS, end)))
-        if is_plain:
-            page: Page = _PackedPage(run, numbers)
-        else:
-            page = Page(offset)
-            page.is_plain, page.heads, page.bodies = False, run.heads[numbers], run.bodies[numbers]
-        page.base_offsets, page.counts = base_offsets[numbers], run.counts[numbers]
-        page.timestamps_ms = timestamps_ms[numbers]
-        page.start, page.next_offset = offset, min(page.base_offsets[-1] + page.counts[-1], end)
-        pages.append(page)
-        first, offset = numbers.stop, page.next_offset
-    return pages
-
-
-def _fill(page: Page, data: bytes, at: int, end: int) -> int:
-    """Add the batches from byte ``at`` on until the page is full. Returns the next byte."""
-    heads: list[bytes] = []
-    bodies: list[Buffer] = []
-    counts: list[int] = []
-    base_offsets: list[int] = []
-    timestamps_ms: list[int] = []
-    page.heads, page.bodies, page.counts = heads, bodies, counts
-    page.base_offsets, page.timestamps_ms = base_offsets, timestamps_ms
-    unpack, checksum, size_bytes = _FIELDS.unpack, crc32c, len(data)
-    offset, room = page.start, PAGE_RECORDS
-    try:
-        while at < size_bytes:
-            body_at = at + HEADER_SIZE
-            head = data[at:body_at]
-            if body_at > size_bytes:
-                _checked_batch(head, offset)  # raises the error
-            magic, body_crc, length, count, base_offset, timestamp_ms, shape = unpack(head)
-            at = body_at + length
-            body = data[body_at:at] if length <= MAX_COPIED_BYTES else memoryview(data)[body_at:at]
-            is_intact = (
-                base_offset == offset
-                and magic == MAGIC
-                and at <= size_bytes
-                and checksum(head) == INTACT_CRC
-                and checksum(body) == body_crc
-            )
-            if not (is_intact and shape == PLAIN_SHAPE and 0 < count <= MAX_RECORDS_PER_BATCH):
-                has_records = _has_records_by_header(shape, length, count) if is_intact else None
-                if has_records is None:
-                    batch = _checked_batch(memoryview(data)[body_at - HEADER_SIZE :], offset)
-                    has_records = _has_records(batch, offset, end)
-                if not has_records:
-                    offset = max(offset, base_offset + count)
-                    if offset >= end:
-                        break
-                    continue
-                if shape != PLAIN_SHAPE:
-                    page.is_plain = False
-            heads.append(head)
-            bodies.append(body)
-            counts.append(count)
-            base_offsets.append(base_offset)
-            timestamps_ms.append(timestamp_ms)
-            offset = base_offset + count
-            room -= count
-            if room <= 0 or offset >= end:
-                break
-    finally:
-        page.next_offset = offset if offset < end else end
-        if not counts or base_offsets[0] > page.start:  # the first offsets were removed
-            page.start = page.offset_of(0)
-    return at
-
-
-def _has_records_by_header(shape: int, body_length: int, record_count: int) -> bool | None:
-    """False for a valid GAP, and True for a valid batch with a codec. None for all others."""
-    if shape & LOW_SHAPE_BITS == GAP_SHAPE and shape > GAP_SHAPE and not body_length:
-        return False
-    if shape in _DENSE_SHAPES and 0 < record_count <= MAX_RECORDS_PER_BATCH:
-        return True
-    return None
-
-
-def _checked_batch(data: Buffer, offset: int) -> Batch:
-    """The first batch of ``data``, which must not begin after ``offset``. Raises ProtocolError."""
-    batch = next(iterate_batches(data))
+def _page_of_unusual(batch: Batch, data: Buffer, offset: int, end: int) -> Page:
+    """For a batch that no run takes, such as one that begins before ``offset``."""
     if batch.header.base_offset > offset:
         raise ProtocolError(
             f"expected offset {offset}, the next batch begins at {batch.header.base_offset}"
         )
-    return batch
+    if not _has_records(batch, offset, end):
+        return Page(offset)
+    page = Page.of_batches([batch], end, data)
+    page.start = offset
+    page.is_plain = not (batch.header.codec or batch.header.flags)
+    return page
 
 
 def _has_records(batch: Batch, start: int, end: int) -> bool:

@@ -5,46 +5,25 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from fastcrc.crc32 import iscsi as crc32c
-
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     ENCRYPTED,
-    GAP_SHAPE,
     HEADER_SIZE,
-    INTACT_CRC,
-    LOW_SHAPE_BITS,
     MAGIC,
-    MAX_BODY_BYTES,
-    MAX_COPIED_BYTES,
-    MAX_RECORDS_PER_BATCH,
-    PLAIN_SHAPE,
-    SHAPE_CODEC_SHIFT,
-    SHAPE_FLAGS_SHIFT,
-    SHAPE_INDEX_COUNT_SHIFT,
-    SPARSE,
-    TRANSACTIONAL,
     BatchHeader,
     Fields,
+    Kind,
     check_body,
     decode_fields,
     decode_header,
     header_of,
-    verified_header,
 )
-from quorumlog.log.format.runs import INDEX_AT, MIN_RUN_BYTES, RETRY_BYTES, Run, find_run
+from quorumlog.log.format.loops import runs
 from quorumlog.ports import File, Readable
 from quorumlog.types import Buffer
 
-_PLACE: Final = struct.Struct("<IIIIQ8xQ28xQ4x")
-"""Of a batch header: magic, body_crc, body_length, record_count, index, base_offset and the
-shape."""
 _EXTENT: Final = struct.Struct("<I4xII16xQ")
 """Of a batch header: magic, body_length, record_count and base_offset."""
-_ENCRYPTED_BIT: Final = ENCRYPTED << SHAPE_FLAGS_SHIFT
-_RECORDS_BITS: Final = 0xFF << SHAPE_CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << SHAPE_FLAGS_SHIFT
-"""The bits in which the shape of a RECORDS batch can differ from the plain one."""
-_KIND_BITS: Final = 0xFF
 
 _NO_END: Final = 2**64
 
@@ -188,8 +167,8 @@ def check_headers(
 
     Returns batches up to ``last_index`` that end before ``limit`` of ``data``, begin before
     ``end_offset``, and have at most ``max_records`` in total. But always at least one. This and
-    the read itself are the cost of a fetch, so small batches are checked in runs, and the loop
-    accepts other RECORDS and GAP batches without a call. ``fields_at`` decides about the rest.
+    the read itself are the cost of a fetch, so runs take most batches (``loops/plain/runs.py``).
+    This function decides about the first one, the last one, and those that no run takes.
 
     With ``check_bodies``, it also checks the bodies of RECORDS batches, except for a first one that
     ends after ``data``.
@@ -197,74 +176,39 @@ def check_headers(
     Raises:
         Corrupt: a batch is damaged, has another index, or is encrypted without ``is_encrypted``.
     """
-    if len(data) < HEADER_SIZE:
-        fields_at(data, 0, path, byte_position, index)
-    unpack, checksum = _PLACE.unpack, crc32c
-    encrypted_bit = _ENCRYPTED_BIT if is_encrypted else 0
-    plain_shape = PLAIN_SHAPE | encrypted_bit
-    fixed_bits = ~(_RECORDS_BITS | encrypted_bit)
+    plain_flags = ENCRYPTED if is_encrypted else 0
     others: list[tuple[int, int]] = []
     is_plain = True
-    at = run_from = 0
-    last_at, last_run_at = limit - HEADER_SIZE, limit - MIN_RUN_BYTES
-    # Batches that end before sure_offset are within the limits. The first batch determines it.
-    sure_offset = full_offset = -1
-    while True:
-        body_at = at + HEADER_SIZE
-        head = data[at:body_at]
-        magic, body_crc, length, record_count, found, base_offset, shape = unpack(head)
-        if not (
-            checksum(head) == INTACT_CRC
-            and magic == MAGIC
-            and found == index
-            and (
-                (
-                    (shape == plain_shape or shape & fixed_bits == PLAIN_SHAPE)
-                    and length <= MAX_BODY_BYTES
-                    and 0 < record_count <= MAX_RECORDS_PER_BATCH
-                )
-                or (shape & LOW_SHAPE_BITS == GAP_SHAPE and shape > GAP_SHAPE and not length)
-            )
-        ):
-            fields_at(data, at, path, byte_position + at, index)
-            if shape & _ENCRYPTED_BIT and not is_encrypted:
-                raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
-        next_at = body_at + length
-        behind = base_offset + record_count
-        if next_at > limit or behind >= sure_offset:
-            if not at:
-                full_offset = base_offset + max_records
-                sure_offset = min(end_offset, full_offset)
-            elif next_at > limit or base_offset >= end_offset or behind > full_offset:
-                break
-            if behind >= end_offset:
-                last_index = index
-        if check_bodies and next_at <= len(data) and not shape & _KIND_BITS:
-            body = (data if length <= MAX_COPIED_BYTES else memoryview(data))[body_at:next_at]
-            if checksum(body) != body_crc:
-                check_stored_body(verified_header(head), body, path, byte_position + at)
-        if shape == plain_shape:
-            index += 1
-        else:
-            index += shape >> SHAPE_INDEX_COUNT_SHIFT
-            if shape & _KIND_BITS:
-                others.append((at, next_at))
-            if record_count:
-                is_plain = False
-        at = next_at
-        next_offset = behind
-        # Data after the end may be truncated and overwritten at this moment, so it is not read.
-        if index > last_index or at > last_at:
+    at = next_offset = full_offset = 0
+    # Data after the end may be truncated and overwritten at this moment, so it is not read.
+    while not at or (index <= last_index and at + HEADER_SIZE <= limit):
+        header = header_at(data, at, path, byte_position + at, index)
+        if header.flags & ENCRYPTED and not is_encrypted:
+            raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
+        next_at, behind = at + header.size_bytes, header.base_offset + header.record_count
+        if not at:
+            full_offset = header.base_offset + max_records
+        elif next_at > limit or header.base_offset >= end_offset or behind > full_offset:
             break
-        if run_from <= at <= last_run_at and length <= MAX_COPIED_BYTES and not shape & _KIND_BITS:
-            # More batches like this one probably follow. The last one is left to this loop.
-            max_batches = min(last_index - index, (sure_offset - behind - 1) // record_count)
-            run = find_run(data, at, last_at, max_batches, {shape}, with_bodies=check_bodies)
-            end = None if run is None else _end_of_run(run, index, sure_offset)
-            if run is None or end is None:
-                run_from = at + RETRY_BYTES
-            else:
-                at, index, next_offset = run.end, index + len(run.heads), end
+        if header.kind is not Kind.RECORDS:
+            others.append((at, next_at))
+        elif check_bodies and next_at <= len(data):
+            body = memoryview(data)[at + HEADER_SIZE : next_at]
+            check_stored_body(header, body, path, byte_position + at)
+        if header.record_count and (header.kind or header.codec or header.flags != plain_flags):
+            is_plain = False
+        at, index, next_offset = next_at, index + header.index_count, behind
+        if next_offset >= end_offset:
+            break
+        # A batch without offsets is probably followed by more of its kind, which no run takes.
+        if header.record_count and at < limit:
+            indexes = range(index, last_index + 1)
+            offsets = range(next_offset, min(end_offset, full_offset))
+            at, index, next_offset, is_run_plain, gaps = runs.skip(
+                data, at, limit, indexes, offsets, is_encrypted, check_bodies
+            )
+            is_plain = is_plain and is_run_plain
+            others += gaps
     return Span(at, index, next_offset, others, is_plain)
 
 
@@ -281,13 +225,6 @@ def skip_unchecked(data: bytes, at: int, offset: int) -> int:
             break
         at += HEADER_SIZE + length
     return at
-
-
-def _end_of_run(run: Run, index: int, before_offset: int) -> int | None:
-    """The offset after ``run``, if it begins with ``index`` and ends before ``before_offset``."""
-    end = verified_header(run.heads[-1]).next_offset
-    has_indexes = run.column(INDEX_AT, "Q").tolist() == list(range(index, index + len(run.heads)))
-    return end if has_indexes and end < before_offset else None
 
 
 def header_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> BatchHeader:

@@ -16,18 +16,14 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.system import NO_EXTENSIONS
 
-SUBJECTS: Final = (
-    "decoding",
-    "encoding",
-    "from_kafka",
-    "to_kafka",
-)
+SUBJECTS: Final = ("decoding", "encoding", "from_kafka", "runs", "to_kafka")
 
 # PyInstaller also finds the twins through these imports.
 if TYPE_CHECKING:
     from quorumlog.log.format.loops.plain import decoding as decoding
     from quorumlog.log.format.loops.plain import encoding as encoding
     from quorumlog.log.format.loops.plain import from_kafka as from_kafka
+    from quorumlog.log.format.loops.plain import runs as runs
     from quorumlog.log.format.loops.plain import to_kafka as to_kafka
 else:
 

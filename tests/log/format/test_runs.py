@@ -2,21 +2,24 @@
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import HEADER_SIZE, Draft, Kind, gap_batch, join_batches
 from quorumlog.log.format.page import pages_of
-from quorumlog.log.format.runs import MIN_BATCHES
 from quorumlog.log.segments.scan import check_headers
 from support.call_counts import counted_calls
 
-NO_LIMIT = 2**63
+NO_RUNS = SimpleNamespace(
+    take=lambda data, at, offset, *_: (at, offset, True, ()),
+    skip=lambda data, at, limit, indexes, offsets, *_: (at, indexes.start, offsets.start, True, []),
+)
 
 
 def random_batches(rng):
-    """Stretches of similar batches, of which some are long enough for a run."""
+    """Stretches of similar batches, and others between them."""
     batches, index, offset = [], 1, 0
     for _ in range(rng.randint(1, 5)):
         codec, most_records = rng.choice([0, 0, 1]), rng.choice([1, 1, 9])
@@ -61,8 +64,9 @@ def outcomes(data, batches, rng):
 
     last = batches[-1].header
     limits = limit(last.last_index), limit(max(len(data), 1)), limit(last.next_offset)
+    options = {"is_encrypted": rng.random() < 0.2, "check_bodies": rng.random() < 0.5}
     try:
-        yield check_headers(data, "file", 0, 1, *limits, limit(10_000), is_encrypted=False)
+        yield check_headers(data, "file", 0, 1, *limits, limit(10_000), **options)
     except Corrupt as error:
         yield str(error)
     offset = rng.choice([0, limit(20)])
@@ -85,9 +89,10 @@ def test_runs_change_no_result(seed, monkeypatch):
     monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", rng.choice([100, 500]))
     for attempt in range(4):
         data = with_a_fault(rng, batches)
-        monkeypatch.setattr("quorumlog.log.format.runs.MIN_BATCHES", NO_LIMIT)
-        expected = list(outcomes(data, batches, random.Random(attempt)))
-        monkeypatch.setattr("quorumlog.log.format.runs.MIN_BATCHES", MIN_BATCHES)
+        with monkeypatch.context() as patch:
+            patch.setattr("quorumlog.log.format.page.runs", NO_RUNS)
+            patch.setattr("quorumlog.log.segments.scan.runs", NO_RUNS)
+            expected = list(outcomes(data, batches, random.Random(attempt)))
         assert list(outcomes(data, batches, random.Random(attempt))) == expected
 
 
@@ -100,7 +105,7 @@ def test_each_flipped_bit_in_a_run_is_found():
 
     with counted_calls() as calls:
         assert (span_of(data).end, len(next(pages_of(data, 0)))) == (len(data), 40)
-    assert calls["_end_of_run"] == calls["_pages_of_run"] == 1
+    assert (calls["header_at"], calls["decode_batches"]) == (2, 0)  # the first and the last
     for bit in range(8 * size_bytes):
         flipped = bytearray(data)
         flipped[20 * size_bytes + bit // 8] ^= 1 << bit % 8

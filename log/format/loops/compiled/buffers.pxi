@@ -245,6 +245,10 @@ cdef class Writer:
             number >>= 7
         return self.put_byte(number)
 
+    cdef inline int put_word(self, uint64_t number) except -1:
+        """An item of `array("Q")`, in the byte order of the machine."""
+        return self.put(Reader(<const uint8_t*> &number, 0, sizeof(number)))
+
     cdef inline int put(self, Reader reader) except -1:
         if has_more(reader):
             self.reserve(size_of(reader))
