@@ -84,6 +84,12 @@ class RecordColumns:
         return self._parsed.fields(self._wanted)
 
 
+def lone_record(page: Page, form: RecordForm) -> Iterator[Any]:
+    """The record of a page that ``is_lone``, without the cost of columns. Raises InvalidBatch."""
+    parsed = decoding.parse(page.joined_bodies(0), 1)
+    return parsed.records(slice(0, 1), page.base_offsets, page.timestamps_ms, form)
+
+
 def _columns(page: Page, start: int) -> RecordColumns:
     """If native batches and Kafka's are mixed, ``Page.joined`` translates the latter."""
     if page.is_plain:

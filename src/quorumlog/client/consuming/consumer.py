@@ -573,7 +573,8 @@ class Consumer(StandaloneSource[V]):
         """Return the next pages that have arrived. Raises as iterating does."""
         if self._closed:
             raise Closed("this consumer is closed")
-        pages = self._reader_set.next_pages(fill_factor * FILL_RECORDS, self._options.max_bytes)
+        max_bytes = fill_factor * self._options.max_bytes
+        pages = self._reader_set.next_pages(fill_factor * FILL_RECORDS, max_bytes)
         if pages:
             return pages
         if (failed := self._rotation.failed_reader()) is not None:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, Generic
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.budget import SLOW_PREFETCH_BYTES, Account, Budget
 from quorumlog.client.consuming.fetch_calls import fetch_request, losses_in
+from quorumlog.client.consuming.fetch_response import VIEWED_RESPONSE
 from quorumlog.client.consuming.reader_state import ReaderState, check_transition
 from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
@@ -526,7 +527,7 @@ class PartitionReader(Generic[V]):
         """Make one call, and return whether the reader has caught up."""
         request = self._request(follow=False)
         request.allowance_bytes = allowance_bytes
-        stream = self._services.nodes.connection(address).stream(_METHOD, pb.FetchResponse, request)
+        stream = self._services.nodes.connection(address).stream(_METHOD, VIEWED_RESPONSE, request)
         try:
             response = await self._receive(stream, address)
             if response is None:

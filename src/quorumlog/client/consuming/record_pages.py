@@ -20,7 +20,8 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log.format.page import Page
-from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.record_columns import RecordColumns, lone_record
+from quorumlog.log.format.record_forms import RecordForm
 from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.types import V
 
@@ -70,6 +71,9 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
 
     def decode(self, start: int) -> Items[ConsumedRecord[V]]:
         page, codec = self.page, self.codec
+        if codec is None and page.is_lone:
+            form = RecordForm(ConsumedRecord, (self.topic, self.partition))
+            return zip((self.end,), lone_record(page, form), strict=False)
         columns = RecordColumns.of_page(page, start if start > page.start else page.start)
         if not columns.offsets:
             raise InvalidBatch(f"the batch at offset {start} has a body, but no record")

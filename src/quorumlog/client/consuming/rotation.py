@@ -26,7 +26,8 @@ _QUICK_FILL_S: Final = 0.05
 
 
 class FillFactor:
-    """How many times ``FILL_RECORDS`` a synchronous consumer takes for one change of threads.
+    """How many times ``FILL_RECORDS`` and ``max_bytes`` a synchronous consumer takes for one change
+    of threads.
 
     A change costs as much as a hundred records. So a program that finishes its pages within
     milliseconds gets more at a time, which does not delay other partitions noticeably.
