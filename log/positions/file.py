@@ -41,9 +41,8 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidBatch, ProtocolError
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header, verified_header
+from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header
 from quorumlog.log.format.messages import parse_body_as
-from quorumlog.log.format.runs import TIMESTAMP_AT, Run
 from quorumlog.log.key_index.reading import versions_by_record
 from quorumlog.log.segments.cipher import encrypted_size
 from quorumlog.log.segments.segment import DATA_START, Located
@@ -130,15 +129,23 @@ def encode_rows(
         yield begin, part
 
 
-def encode_run(run: Run, data: bytes, position: int, seed: int) -> bytes | None:
+def encode_run(
+    body: bytes,
+    counts: Sequence[int],
+    times_ms: Sequence[int],
+    data: bytes,
+    position: int,
+    seed: int,
+) -> bytes | None:
     """The rows of a run of plain batches, with which ``data`` begins at ``position`` of the
-    segment. None: each batch has to be encoded alone."""
+    segment. ``body`` joins their bodies, and ``seed`` includes the first offset. None: each batch
+    has to be encoded alone."""
     with suppress(*_UNUSUAL):
-        message = parse_body_as(EncodedBatch, b"".join(run.bodies))
-        times_ms = chain.from_iterable(map(repeat, run.column(TIMESTAMP_AT, "Q"), run.counts))
-        deltas = range(sum(run.counts))
-        records = zip(deltas, message.records[:], times_ms, message.key_versions[:], strict=True)
-        return _rows(records, data, position, seed + verified_header(run.heads[0]).base_offset)
+        message = parse_body_as(EncodedBatch, body)
+        each_ms = chain.from_iterable(map(repeat, times_ms, counts))
+        deltas = range(sum(counts))
+        records = zip(deltas, message.records[:], each_ms, message.key_versions[:], strict=True)
+        return _rows(records, data, position, seed)
     return None
 
 

@@ -17,8 +17,8 @@ from quorumlog.errors import (
     StorageError,
     WrongKey,
 )
-from quorumlog.log.format.batch import HEADER_SIZE, PLAIN_SHAPE
-from quorumlog.log.format.runs import INDEX_AT, find_run
+from quorumlog.log.format.batch import HEADER_SIZE, MAX_COPIED_BYTES
+from quorumlog.log.format.loops import runs
 from quorumlog.log.positions.file import (
     HEAD_BYTES,
     ROW_BYTES,
@@ -41,6 +41,8 @@ from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 
+_NO_END: Final = 2**64
+_MIN_RUN_BATCHES: Final = 32
 _STEP_BYTES: Final = 1024 * 1024
 """Of the segment. After each system call, a thread may wait 5 ms for the interpreter, so smaller
 steps would not keep up with an import."""
@@ -243,14 +245,24 @@ def _write_run(file: File, at: int, opened: OpenSegment, where: Range, seed: int
     times faster. Returns the byte position of its last batch, or None."""
     if opened.header.key is not None:
         return None
-    begin, count = where.entry.byte_position, where.last_index + 1 - where.first_index
+    begin, offset = where.entry.byte_position, where.entry.base_offset
     data = opened.file.read_at(begin, min(_STEP_BYTES, where.end - begin))
-    run = find_run(data, 0, len(data), count, [PLAIN_SHAPE], with_bodies=True)
-    if run is None or (len(run.heads) < count and run.end < len(data) // 2):
+    indexes = range(where.first_index, where.last_index + 1)
+    end, next_index, next_offset, is_plain, gaps = runs.skip(
+        data, 0, len(data), indexes, range(offset, _NO_END), False, False
+    )
+    count = next_index - indexes.start
+    if gaps or not is_plain or count < _MIN_RUN_BATCHES or end > count * MAX_COPIED_BYTES:
         return None
-    indexes = range(where.first_index, where.first_index + len(run.heads))
-    rows = encode_run(run, data, begin, seed)
-    if rows is None or run.column(INDEX_AT, "Q").tolist() != [*indexes]:
+    if count < len(indexes) and end < len(data) // 2:
+        return None
+    verified_end, _, _, table = runs.take(data, 0, offset, next_offset, _NO_END)
+    if verified_end != end:
+        return None
+    body_positions, lengths, _, counts, times_ms = (table[column::5] for column in range(5))
+    body = runs.join(data, body_positions, lengths)
+    rows = encode_run(body, counts, times_ms, data, begin, seed + offset)
+    if rows is None:
         return None
     file.write_at(at, [rows])
-    return begin + run.end - HEADER_SIZE - run.lengths[-1]
+    return begin + body_positions[-1] - HEADER_SIZE

@@ -26,7 +26,6 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import (
     ENCRYPTED,
     HEADER_SIZE,
-    PLAIN_SHAPE,
     BatchHeader,
     Draft,
     Kind,
@@ -39,7 +38,6 @@ from quorumlog.log.format.batch import (
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import check_records, decode_records, encode_body
-from quorumlog.log.format.runs import MIN_BATCHES, find_run
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.key_index.reading import EncodedRecord, read_entries
 from quorumlog.log.key_index.store import Entry
@@ -111,11 +109,6 @@ def _check_pages(data: bytes) -> None:
         for page in filter(None, pages_of(data, intact[0].header.base_offset if intact else 0)):
             expect(all(each in intact for each in page.batches()), "a page has only intact batches")
             RecordColumns.of_page(page, page.start).fields()
-    # Most inputs are too short for a run.
-    repeated = data * MIN_BATCHES
-    if run := find_run(repeated, 0, len(repeated), MIN_BATCHES, {PLAIN_SHAPE}, with_bodies=True):
-        found = [(batch.head, batch.body) for batch in iterate_batches(repeated[: run.end])]
-        expect(found == [*zip(run.heads, run.bodies, strict=True)], "a run has only intact batches")
 
 
 def _check_batches(data: bytes) -> None:

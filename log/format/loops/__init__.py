@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.system import NO_EXTENSIONS
 
-SUBJECTS: Final = ("decoding", "encoding", "from_kafka", "runs", "to_kafka")
+SUBJECTS: Final = (
+    "decoding",
+    "encoding",
+    "from_kafka",
+    "runs",
+    "to_kafka",
+)
 
 # PyInstaller also finds the twins through these imports.
 if TYPE_CHECKING:
