@@ -1,5 +1,6 @@
 """A single node: records after ``kill -9``, and configurations with which it must not start."""
 
+import json
 import shutil
 import socket
 import subprocess
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from examples.local_cluster import NodeProcess, free_address, serves
+from quorumlog import __version__
 from support.command_line import COMMAND, environment_for, serve, succeed
 from support.waiting import wait_for
 
@@ -143,3 +145,16 @@ def test_a_data_directory_of_another_cluster_is_refused(node: NodeProcess, tmp_p
 
 def test_a_single_node_ends_within_seconds_after_sigterm(node: NodeProcess) -> None:
     assert node.terminate(timeout_s=5) == 0, node.last_output()
+
+
+@pytest.mark.long
+def test_the_first_log_line_names_the_release_and_the_loops(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    settings = own_ports() | {"QUORUMLOG_NO_EXTENSIONS": "1", "QUORUMLOG_LOG_FORMAT": "json"}
+    command = [*COMMAND, "serve", "--data-dir", tmp_path / "file"]
+    environment = environment_for([]) | settings
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+    first = json.loads(result.stderr.splitlines()[0])
+    assert (first["event"], first["version"]) == ("node_starting", __version__)
+    assert first["loops"] == "plain (QUORUMLOG_NO_EXTENSIONS is set)"
+    assert "unknown_variable" not in result.stderr

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 import structlog
 
+import quorumlog
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, WrongCluster
+from quorumlog.log.format import loops
 from quorumlog.node.config import HTTP_AUTO, NodeConfig, unknown_variables
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
@@ -73,6 +75,7 @@ def with_http(config: NodeConfig) -> NodeConfig:
 def prepare_process(config: NodeConfig) -> None:
     print_in_background()
     configure_logging(config.log_level, config.log_format)
+    _log.info("node_starting", version=quorumlog.__version__, loops=loops.in_use())
     for variable in unknown_variables(os.environ):
         _log.warning("unknown_variable", variable=variable)
     raise_descriptor_limit()

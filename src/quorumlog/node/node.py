@@ -58,7 +58,6 @@ from quorumlog.errors import (
     StorageError,
     TimedOut,
 )
-from quorumlog.log.format import loops
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.capacity import PartitionCapacity
@@ -633,7 +632,6 @@ class Node(KeepsFormerNames):
             **({"kafka": self.kafka_address} if self.kafka_address else {}),
             data_dir=self.config.data_dir,
             version=quorumlog.__version__,
-            loops=loops.in_use(),
         )
         warn_if_exposed(self.config.listen, self._certificates, self.config.uses_tokens)
         tasks: list[asyncio.Task[None]] = []
