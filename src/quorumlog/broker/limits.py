@@ -76,8 +76,8 @@ class Limits:
     def checked(self, batch: Draft) -> Draft:
         """Check a batch that a client has sent, and return it unchanged for appending.
 
-        This computes the checksum of the body and parses it, which takes 2 ms for 1 MiB of 100 B
-        records, and 0.6 ms more to decompress as much. The limits apply after decompression.
+        This computes the checksum of the body and parses it, which takes less than a millisecond
+        for 1 MiB of 100 B records. The limits apply after decompression.
 
         Raises:
             InvalidBatch: too large, empty, an unknown codec, a wrong checksum, count or encoding.

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 
 import pytest
 
@@ -20,7 +21,8 @@ from quorumlog import (
     WrongContext,
     partition_of_key,
 )
-from quorumlog.client.producing.producer import TURN_BYTES
+from quorumlog.client.blocking import record_inbox
+from quorumlog.client.producing.producer import TURN_BYTES, Producer
 from quorumlog.errors import DuplicateSequence, InvalidBatch
 from quorumlog.types import MAX_RECORD_BYTES
 from support.hooked_cluster import HookedCluster, client_of
@@ -122,6 +124,67 @@ async def test_a_full_buffer_makes_the_call_wait():
             await producer.produce(bytes(500), outcomes.append)
             assert producer.buffered_bytes <= 2000
     assert [each.offset for each in outcomes] == list(range(20))
+
+
+@pytest.mark.parametrize("partition_count", [1, 3])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_loop_stores_the_same_with_and_without_its_shortcut(seed, partition_count, monkeypatch):
+    async def stored():
+        rng, cluster, outcomes = Random(seed), HookedCluster(nodes=1), []
+        partitions = cluster.add_topic("t", partition_count)
+        async with client_of(cluster) as client:
+            client.producer("t")._services.rng.seed(seed)
+            async with client.producer("t", batch_bytes=300, buffer_bytes=1000) as producer:
+                for number in range(500):
+                    rare = {"key": f"k{number}", "partition": 0, "timestamp": 7}
+                    arguments = {name: rare[name] for name in rare if rng.random() < 0.1}
+                    await producer.produce(b"%d" % number, outcomes.append, **arguments)
+                    assert producer.buffered_bytes <= 1000
+                    if rng.random() < 0.03:
+                        producer._send_now()  # as a commit does, which seals the batches
+            assert producer.buffered_bytes == 0
+        return outcomes, [partitions[number].values() for number in range(partition_count)]
+
+    with_shortcut = run(stored())
+    monkeypatch.setattr(Producer, "_add_to_usual_batch", lambda *_: False)
+    assert run(stored()) == with_shortcut
+
+
+@simulated
+async def test_a_loop_meets_the_checks_of_its_first_record():
+    cluster = HookedCluster(nodes=1)
+    partition = cluster.add_topic("t")[0]
+    async with client_of(cluster) as client:
+        producer = client.producer("t", batch_bytes=1000, buffer_bytes=1000)
+        for _ in range(3):
+            await producer.produce(b"a")
+        with pytest.raises(InvalidArgument):
+            await producer.produce("text")
+        with ThreadPoolExecutor(1) as pool:
+            assert (
+                type(pool.submit(asyncio.run, producer.produce(b"x")).exception()) is WrongContext
+            )
+        await producer.flush()
+        for _ in range(2):
+            await producer.produce(b"c")
+        producer._refuse()
+        with pytest.raises(Closed):
+            await producer.produce(b"x")
+    assert partition.values() == [b"a", b"a", b"a", b"c", b"c"]
+
+
+@simulated
+async def test_a_loop_does_not_overtake_a_record_that_waits_for_space():
+    cluster = HookedCluster(nodes=1)
+    partition = cluster.add_topic("t")[0]
+    async with (
+        client_of(cluster) as client,
+        client.producer("t", batch_bytes=1000, buffer_bytes=1000) as producer,
+    ):
+        await producer.send(b"first")
+        values = [b"a", b"b", bytes(990), b"c"]
+        await asyncio.gather(*map(producer.produce, values))
+    assert partition.values() == [b"first", *values]
 
 
 async def test_a_callback_may_raise_or_abort_the_producer():
@@ -259,6 +322,17 @@ def test_each_thread_keeps_its_order_across_calls(cluster, client, frequent_swit
     assert len({each.offset for each in outcomes}) == len(outcomes) == 4 * 294
     for name in (b"a", b"b", b"c", b"d"):
         assert [int(it.value) for it in partition.records() if it.key == name] == list(range(300))
+
+
+@pytest.mark.parametrize(("limit", "size"), [("MAX_WAITING_RECORDS", 3), ("MAX_WAITING_BYTES", 15)])
+def test_a_thread_waits_while_the_inbox_is_full(cluster, client, monkeypatch, limit, size):
+    monkeypatch.setattr(record_inbox, limit, size)
+    partition = cluster.add_topic("t")[0]
+    with client.producer("t") as producer:
+        for _ in range(100):
+            producer.produce(b"v")
+            assert producer._inbox.record_count <= 3
+    assert len(partition.values()) == 100
 
 
 def test_a_thread_waits_while_the_buffer_is_full(cluster, client):

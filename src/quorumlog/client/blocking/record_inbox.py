@@ -14,7 +14,12 @@ from threading import get_ident
 from typing import Any, Final, Generic
 from weakref import proxy
 
-from quorumlog.client.producing.callbacks import CallbackOutput, OnDelivery, default_callback
+from quorumlog.client.producing.callbacks import (
+    CallbackOutput,
+    OnDelivery,
+    no_callback,
+    not_a_callback,
+)
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
 from quorumlog.handlers.outputs import current_outputs
@@ -22,8 +27,10 @@ from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.scalars import as_bytes, warn_of_seconds
 from quorumlog.types import V
 
-MAX_WAITING_BYTES: Final = 128 * 1024
-"""With more than this in the inbox, a thread waits for the event loop. So the loop gets the GIL."""
+MAX_WAITING_RECORDS: Final = 2048
+MAX_WAITING_BYTES: Final = 1024 * 1024
+"""With this much in the inbox, a thread waits for the event loop. So the loop gets the GIL. Lower
+limits make small batches, and each batch costs as much as hundreds of records."""
 
 _CALLBACK: Final = 3
 """The index of the callback in an entry of the inbox."""
@@ -80,15 +87,18 @@ class RecordInbox(Generic[V]):
             producing = self._produce(value, on_delivery, key, headers, partition, timestamp)
             return self._background.run(producing)
         self._check_process()
-        if not callable(on_delivery):
-            on_delivery = default_callback(on_delivery)
+        if on_delivery is None:
+            on_delivery = no_callback
+        elif not callable(on_delivery):
+            raise not_a_callback(on_delivery)
         codec = producer._options.codec
         content = value if codec is None else encoded(codec, value)
         if key is not None and type(key) is not bytes:
             key = as_bytes("a key", key)  # the program may change a bytearray after the call
         waiting_bytes = self._waiting_bytes
         record = producer._ready_record(content, key, headers, partition, timestamp, waiting_bytes)
-        if record is not None and waiting_bytes < MAX_WAITING_BYTES:
+        has_room = waiting_bytes < MAX_WAITING_BYTES and len(self._records) < MAX_WAITING_RECORDS
+        if record is not None and has_room:
             entry = [record, key, partition, on_delivery]
             output = None
             outputs = current_outputs.get()

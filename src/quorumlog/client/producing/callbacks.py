@@ -19,11 +19,8 @@ def no_callback(outcome: RecordMetadata | QuorumlogError) -> None:
     """The callback of a record for which the program has passed none."""
 
 
-def default_callback(on_delivery: object) -> OnDelivery:
-    """Return the callback for an argument that is not callable. Raises InvalidArgument."""
-    if on_delivery is None:
-        return no_callback
-    raise InvalidArgument(f"on_delivery must be a function, not {type(on_delivery).__name__}")
+def not_a_callback(on_delivery: object) -> InvalidArgument:
+    return InvalidArgument(f"on_delivery must be a function, not {type(on_delivery).__name__}")
 
 
 def is_unwatched(callback: OnDelivery) -> bool:

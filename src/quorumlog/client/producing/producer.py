@@ -7,9 +7,10 @@ A record takes this way::
     ProduceLink       carries the batches of all partitions to one node, in send windows
 
 The *layout* is the id of the topic and its number of partitions. A single record has a fast path
-without any ``await`` (``_ready_record``, ``_add``). If the layout is unknown or stale, or the
-buffer is full, it takes ``_add_waiting``, and so do all records after it (``buffer.py``). Many
-records at once are encoded in *chunks*, which share one future.
+without any ``await`` (``_ready_record``, ``_add``), which ``produce`` shortens to
+``_add_to_usual_batch`` in a loop. If the layout is unknown or stale, or the buffer is full, a
+record takes ``_add_waiting``, and so do all records after it (``buffer.py``). Many records at once
+are encoded in *chunks*, which share one future.
 
 With tracing, each call has a span, which ends with the outcome of its records. Its context is
 *stamped* into their headers, so that consumers can continue the trace.
@@ -18,7 +19,7 @@ With tracing, each call has a span, which ends with the outcome of its records. 
 import asyncio
 import itertools
 import sys
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -44,9 +45,10 @@ from quorumlog.client.producing.callbacks import (
     DueCallbacks,
     OnDelivery,
     TracedCallback,
-    default_callback,
     end_span,
     is_unwatched,
+    no_callback,
+    not_a_callback,
 )
 from quorumlog.client.producing.encoding import (
     Chunk,
@@ -247,6 +249,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         """Of a dead letter, to which the limit of the nodes does not apply."""
         self._throttle_timer: asyncio.TimerHandle | None = None
         self._layout: TopicLayout | None = None
+        self._partition_count = 1
+        self._usual_batch: ProducerBatch | None = None
+        """A batch for the records that need no choice of a partition: those without a key, and all
+        in a topic with one partition. It may be sealed by now."""
         self._is_confirmed = False
         """Whether a node has confirmed the number of partitions since the timer was set."""
         self._is_stale = False
@@ -426,8 +432,10 @@ class Producer(KeepsFormerNames, Generic[V]):
             RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
                 queued, and ``on_delivery`` is not called.
         """
-        if not callable(on_delivery):
-            on_delivery = default_callback(on_delivery)
+        if on_delivery is None:
+            on_delivery = no_callback
+        elif not callable(on_delivery):
+            raise not_a_callback(on_delivery)
         codec = self._options.codec
         if self._tracer is not None:
             span = self._tracer.send(self.topic)
@@ -442,18 +450,20 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._pacer.pace()  # with spans, `TURN_BYTES` would take too long
             return
         content = value if codec is None else encoded(codec, value)
-        record = self._ready_record(content, key, headers, partition, timestamp, 0)
-        if record is None:
-            await self._add_waiting(content, key, headers, partition, timestamp, on_delivery)
-            return
-        if self._turn_thread != get_ident() or self._turn_forks != forks():
-            self._begin_turn()
-        self._buffer.size_bytes += len(record)
-        if (outputs := current_outputs.get()) is not None:
-            self._add(record, key, partition, self._attribute(on_delivery, outputs))
-        else:
-            self._has_strays = True
-            self._add(record, key, partition, on_delivery)
+        may_follow = self._usual_batch is not None and partition is None and timestamp is None
+        if not (may_follow and self._add_to_usual_batch(content, key, headers, on_delivery)):
+            record = self._ready_record(content, key, headers, partition, timestamp, 0)
+            if record is None:
+                await self._add_waiting(content, key, headers, partition, timestamp, on_delivery)
+                return
+            if self._turn_thread != get_ident() or self._turn_forks != forks():
+                self._begin_turn()
+            self._buffer.size_bytes += len(record)
+            if (outputs := current_outputs.get()) is not None:
+                self._add(record, key, partition, self._attribute(on_delivery, outputs))
+            else:
+                self._has_strays = True
+                self._add(record, key, partition, on_delivery)
         if self._buffer.size_bytes >= self._turn_end_bytes:
             await asyncio.sleep(0)  # the senders take the batches
 
@@ -502,7 +512,7 @@ class Producer(KeepsFormerNames, Generic[V]):
 
         def add(chosen: int | None, chunk: Chunk) -> None:
             # The partition for records without a key moves on as batches fill up.
-            target = self._sticky.current(self._partitions()) if chosen is None else chosen
+            target = self._sticky.current(self._partition_count) if chosen is None else chosen
             future = self._sender(target).add_chunk(chunk.body, len(chunk.positions))
             self._attribute(future, outputs)
             queued.append(SubmittedRun(chunk.positions, future))
@@ -736,10 +746,13 @@ class Producer(KeepsFormerNames, Generic[V]):
         known = self._layout
         if known is not None and known.id == topic_id:
             # Partitions are only ever added: a node that knows fewer is behind.
-            if partitions > known.partitions:
-                self._layout = TopicLayout(topic_id, partitions)
-        elif known is None or not is_newer(known.id, topic_id):
+            is_news = partitions > known.partitions
+        else:
+            is_news = known is None or not is_newer(known.id, topic_id)
+        if is_news:
             self._layout = TopicLayout(topic_id, partitions)
+            self._partition_count = partitions
+            self._usual_batch = None
 
     def _acknowledged(self, topic_id: TopicId) -> None:
         if self._options.fencing_token is not None and not self._bound_to:
@@ -748,6 +761,7 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _released(self, size_bytes: int) -> None:
         buffer = self._buffer
         buffer.size_bytes -= size_bytes
+        self._usual_batch = None  # which would keep the memory of a finished batch
         if buffer.line:
             buffer.note_space()
         if self._closed and not buffer.size_bytes:
@@ -755,7 +769,7 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     def _sealed(self, partition: int) -> None:
         if partition == self._sticky.partition:
-            self._sticky.move_on(self._partitions())
+            self._sticky.move_on(self._partition_count)
 
     def _failed(self, error: QuorumlogError) -> None:
         if self._unreported is None:
@@ -817,9 +831,6 @@ class Producer(KeepsFormerNames, Generic[V]):
         if error is not None:
             raise error
 
-    def _partitions(self) -> int:
-        return self._layout.partitions if self._layout is not None else 1
-
     def _begin_turn(self) -> None:
         """Raise WrongContext unless the caller runs in the producer's event loop. Until that loop
         runs something else, so do the thread's next calls. They skip this check, because
@@ -834,6 +845,37 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     def _end_turn(self) -> None:
         self._turn_thread = 0
+
+    def _add_to_usual_batch(
+        self,
+        content: object,
+        key: bytes | str | None,
+        headers: Mapping[str, bytes | str] | None,
+        on_delivery: OnDelivery,
+    ) -> bool:
+        """Add a record to the batch of the previous one, if nothing has to be decided. Returns
+        whether it did. :meth:`_ready_record` and :meth:`_add` would do the same, but slower."""
+        batch, buffer = self._usual_batch, self._buffer
+        if batch is None or buffer.line or self._closed or self._is_stale:
+            return False
+        if self._turn_thread != get_ident() or self._turn_forks != forks():
+            return False
+        if (key is not None and self._partition_count > 1) or current_outputs.get() is not None:
+            return False
+        try:
+            record = encode_fields(content, key, headers)
+        except RecordTooLarge:
+            return False
+        size_bytes = len(record)
+        if batch.body or buffer.size_bytes + size_bytes > buffer.limit_bytes:
+            return False
+        # Counted first: if a signal handler raises, `flush` must not take the buffer for empty.
+        buffer.size_bytes += size_bytes
+        self._has_strays = True
+        if batch.add_record(record, on_delivery):
+            return True
+        buffer.size_bytes -= size_bytes
+        return False
 
     def _ready_record(
         self,
@@ -918,12 +960,14 @@ class Producer(KeepsFormerNames, Generic[V]):
         self, record: bytes, key: bytes | str | None, partition: int | None, receiver: Receiver
     ) -> None:
         """Add a record that the buffer counts already."""
+        is_usual = False
         if partition is None:
-            count = self._layout.partitions if self._layout is not None else 1
+            count = self._partition_count
+            is_usual = key is None or count == 1
             if key is None:
                 partition = self._sticky.current(count)
             else:
-                partition = self._partition_of_key(key, count)
+                partition = 0 if count == 1 else self._partition_of_key(key, count)
         try:
             sender = self._senders[partition]
         except KeyError:
@@ -931,6 +975,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         batch = sender.queue.open
         if batch is None or not batch.add_record(record, receiver):
             sender.begin_batch().add_record(record, receiver)
+        elif is_usual:
+            self._usual_batch = batch
 
     async def _prepare(self, partition: int | None, has_key: bool = True) -> None:
         """Check that the producer is open and that ``partition`` exists; get the topic's layout."""
@@ -953,10 +999,10 @@ class Producer(KeepsFormerNames, Generic[V]):
                 # Any partition is right for this record, so it does not wait.
                 self._is_stale = False
                 self._services.tasks.start(self._refresh_layout(), f"layout-{self.topic}")
-        if partition is not None and not 0 <= partition < self._partitions():
+        if partition is not None and not 0 <= partition < self._partition_count:
             self._use_layout(await self._services.routes.layout_with(self.topic, partition))
-            if not 0 <= partition < self._partitions():
-                raise PartitionOutOfRange(self.topic, partition, self._partitions())
+            if not 0 <= partition < self._partition_count:
+                raise PartitionOutOfRange(self.topic, partition, self._partition_count)
 
     def _use_layout(self, layout: TopicLayout) -> None:
         self._update_layout(layout.id, layout.partitions)
@@ -1017,13 +1063,15 @@ class Producer(KeepsFormerNames, Generic[V]):
         group. Partition None means any, for records without a key."""
         if partition is not None or set(map(type, records)) <= {bytes}:
             return [(partition, records, range(len(records)))]
-        count = self._partitions()
+        count = self._partition_count
         keyless = self._sticky.current(count)
-        groups: dict[int, tuple[list[RecordLike], list[int]]] = {}
+        if count == 1:
+            return [(0, records, list(range(len(records))))]
+        groups: dict[int, tuple[list[RecordLike], list[int]]] = defaultdict(lambda: ([], []))
         for position, item in enumerate(records):
             key = key_of(item)
             chosen = keyless if key is None else self._partition_of_key(key, count)
-            items, positions = groups.setdefault(chosen, ([], []))
+            items, positions = groups[chosen]
             items.append(item)
             positions.append(position)
         return [(chosen, items, positions) for chosen, (items, positions) in groups.items()]
