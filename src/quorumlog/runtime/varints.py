@@ -3,9 +3,8 @@
 A *varint* has seven bits in each byte, the lowest first, and the eighth bit says that another byte
 follows. *Zigzag* maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers are short too.
 
-Decoders call :func:`read_varint`. Code that runs for every record handles short varints and event
-times inline, because a call would cost as much as the rest of its work.
-``arrow/record_bounds.py`` decodes whole arrays of them.
+Nearly all varints are sizes of one or two bytes, so those have their own branches: without the
+compiled loops (``log/format/loops``), these functions run for each field of each record.
 """
 
 from collections.abc import Callable
