@@ -22,7 +22,7 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.log.format.batch import Draft, Kind
-from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
+from quorumlog.log.key_index.appends import MAX_JOINED_BYTES
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.partition.values import (

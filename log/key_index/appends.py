@@ -15,6 +15,7 @@ Nothing here has a thread, a task or a lock.
 from collections.abc import Hashable
 from functools import partial
 from itertools import chain
+from typing import Final
 
 from quorumlog.errors import (
     ConditionFailed,
@@ -26,14 +27,14 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.reading import NO_VERSION, decode_versioned
 from quorumlog.log.key_index.recent import Newest, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Entry
-from quorumlog.log.key_index.versions import keyed_records, with_versions
+from quorumlog.log.key_index.versions import with_versions
 from quorumlog.types import (
     ABSENT,
     TRACE_HEADERS,
@@ -46,6 +47,10 @@ from quorumlog.types import (
     RecordData,
     VersionedRecord,
 )
+
+MAX_JOINED_BYTES: Final = 256 * 1024
+"""The callers do not join appends that are larger together, because a read of one record checks its
+whole batch."""
 
 
 class KnownRecordId(Exception):
@@ -75,7 +80,7 @@ class ParsedAppend:
         self.draft = draft
         self.conditions = conditions
         self.plain = decompress(draft.body, draft.codec)
-        self.records = keyed_records(parse_body(self.plain))
+        self.records, _ = key_index.keyed_records(self.plain)
         self.newest: Newest = {}
         self.other_offsets: list[int] = []
 

@@ -26,8 +26,9 @@ The word "index" also means the number of a batch in the log, as in ``covered_in
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from itertools import chain, zip_longest
+from itertools import chain
 from math import inf
+from operator import attrgetter
 from struct import Struct
 from threading import Lock
 from typing import Final, Protocol, TypeVar
@@ -73,6 +74,8 @@ _RETRY_S: Final = 10.0
 
 _IDENTITY: Final = Struct("<QQQ")
 """Term, base offset and timestamp of a batch."""
+
+_KEY: Final = attrgetter("key")
 
 Parse = Callable[[Batch], tuple[Sequence[KeyedRecord], Sequence[int]]]
 """Returns the records with keys in a batch, and their versions if the batch has any."""
@@ -326,7 +329,7 @@ class KeyIndex:
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._is_writing = True
-            if changes.first_versions or any(each.is_tombstone for _, each in changes.entries):
+            if changes.first_versions or changes.has_tombstone:
                 self._is_deleting = True
                 self._deletions += 1
             try:
@@ -363,18 +366,16 @@ class KeyIndex:
         if header.kind is not Kind.RECORDS:
             return
         records, versions = parse(batch)
-        for record, known in zip_longest(records, versions):
-            key = record.key
-            offset = Offset(header.base_offset + record.delta)
-            # Records that were appended before the log had an index have no version.
-            newest[key] = version = self._counted(key, offset, newest) if known is None else known
-            changes.add(key, Entry(version, offset, record.is_tombstone))
-            if record.record_id:
-                changes.record_ids.append((record.record_id, offset))
-            for label in record.labels:
-                changes.labels.setdefault(label, []).append(offset)
         if records and not versions:
+            # Records that were appended before the log had an index have no version.
+            versions = []
+            for delta, key, _, _, _ in records:
+                newest[key] = self._counted(key, header.base_offset + delta, newest)
+                versions.append(newest[key])
             changes.counted_end = header.next_offset
+        else:
+            newest.update(zip(map(_KEY, records), versions, strict=True))
+        changes.add_batch(header.base_offset, records, versions)
 
     def _truncate(self, command: Truncation | None, changes: Changes) -> None:
         """Note in ``changes`` the first version of the key that ``command`` leaves. The command

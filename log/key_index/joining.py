@@ -19,15 +19,10 @@ no offsets yet. The writers are ``embedded/keyed.py`` and, at the leader of a pa
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.types import Expectation, ExpectedVersions
-
-MAX_JOINED_BYTES: Final = 256 * 1024
-"""The callers do not join appends that are larger together, because a read of one record checks its
-whole batch."""
 
 Append = tuple[Draft, ExpectedVersions]
 

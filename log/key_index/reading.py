@@ -19,25 +19,24 @@ An *entry* of the key index leads from one version of a key to the offset of its
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from itertools import chain, starmap
 from operator import itemgetter
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch
-from quorumlog.log._pb.columns_pb2 import EncodedBatch
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
 from quorumlog.log.format.messages import parse_body_as, parse_record
 from quorumlog.types import (
-    NO_HEADERS,
     PAGE_BYTES,
     Buffer,
     VersionedRecord,
-    with_event_time,
 )
 
 if TYPE_CHECKING:
+    from quorumlog.log._pb.columns_pb2 import EncodedBatch
     from quorumlog.log.format.page import Joined, Page
 
     # Clients use this module too, and do not need the storage engine.
@@ -131,7 +130,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
 
     def _add_batch(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
         plain = decompress(body, header.codec)
-        message = parse_body_as(EncodedBatch, plain)
+        message = split_body(plain)
         records = message.records[:]
         base_offset = header.base_offset
         offsets: Sequence[int] = range(base_offset, header.next_offset)
@@ -201,7 +200,7 @@ def _part_of(joined: "Joined") -> _Part | None:
     """Split the bodies of several batches in one call. None: each has to be split alone, because
     one is invalid, or because only some have versions, as around the start of a key index."""
     try:
-        message = parse_body_as(EncodedBatch, joined.body)
+        message = split_body(joined.body)
         records = message.records[:]
         versions, is_exact = versions_by_record(records, message.key_versions[:])
     except InvalidBatch:
@@ -209,6 +208,19 @@ def _part_of(joined: "Joined") -> _Part | None:
     if not is_exact or len(records) != len(joined.offsets):
         return None
     return _Part(records, joined.offsets, joined.timestamps_ms, versions)
+
+
+def split_body(body: Buffer) -> "EncodedBatch":
+    """The message in a plain body, in which each record stays bytes. Raises InvalidBatch."""
+    return parse_body_as(_view(), body)
+
+
+@cache
+def _view() -> "type[EncodedBatch]":
+    # Not at the top: a program that only appends needs no protobuf.
+    from quorumlog.log._pb.columns_pb2 import EncodedBatch
+
+    return EncodedBatch
 
 
 def versions_by_record(
@@ -235,25 +247,7 @@ def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[
 
 def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> VersionedRecord:
     """Decode an :data:`EncodedRecord`. Raises InvalidBatch."""
-    record = parse_record(encoded)
-    headers = {}
-    # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
-    for header in record.headers[:]:
-        headers[header.key] = header.value
-    # HasField tells an empty value from a missing one. It is slow, so it is asked only then.
-    fields = (
-        offset,
-        record.value or (b"" if record.HasField("value") else None),
-        record.key or (b"" if record.HasField("key") else None),
-        MappingProxyType(headers) if headers else NO_HEADERS,
-        timestamp_ms,
-        version,
-    )
-    # Takes half the time of the constructor.
-    result = tuple.__new__(VersionedRecord, fields)
-    if record.HasField("event_time_ms"):
-        return with_event_time(result, record.event_time_ms)
-    return result
+    return loops.loads.decoded(encoded, offset, timestamp_ms, version)
 
 
 class _Log(Protocol):
@@ -378,7 +372,7 @@ class PageReader:
                 end = begin + header.record_count
                 body = decompress(batch.body, header.codec) if header.codec else batch.body
                 is_dense = body and not header.flags & SPARSE  # a GAP has no body
-                deltas = None if is_dense else parse_body_as(EncodedBatch, body).offset_deltas
+                deltas = None if is_dense else split_body(body).offset_deltas
                 first, versions = total, ()
                 total += header.record_count if deltas is None else len(deltas)
                 bodies.append(body)
@@ -390,7 +384,7 @@ class PageReader:
                 places.append((number, offset, timestamp_ms, versions[number - first]))
             else:
                 places.append((number, offset, timestamp_ms, version))
-        stored = parse_body_as(EncodedBatch, b"".join(bodies)).records
+        stored = split_body(b"".join(bodies)).records
         if len(stored) != total:
             raise InvalidBatch(
                 f"the batch headers say {total} records, but the bodies have {len(stored)}"
@@ -401,7 +395,7 @@ class PageReader:
 
 def _stored_versions(body: Buffer, count: int) -> Sequence[int]:
     """The version of each of the ``count`` records in a plain ``body``."""
-    message = parse_body_as(EncodedBatch, body)
+    message = split_body(body)
     if len(message.records) != count:
         raise InvalidBatch(
             f"the batch header says {count} records, but the body has {len(message.records)}"

@@ -16,18 +16,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from quorumlog.log.format.indexed import Entry as Entry
+from quorumlog.log.format.indexed import KeyedRecord
+from quorumlog.log.format.loops import key_index
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
-
-
-class Entry(NamedTuple):
-    """One record of a key."""
-
-    version: int
-    offset: Offset
-    is_tombstone: bool
 
 
 class Covered(NamedTuple):
@@ -87,11 +82,29 @@ class Changes:
     labels: dict[bytes, list[Offset]] = field(default_factory=dict)
     counted_end: int = 0
     """The offset after the last record whose version the index had to count, or 0."""
+    has_tombstone: bool = field(default=False, init=False)
+    """Whether :meth:`add` or :meth:`add_batch` has added one."""
 
     def add(self, key: bytes, entry: Entry) -> None:
         """Add the next record of ``key``. A tombstone also deletes the versions before it."""
         self.entries.append((key, entry))
+        self._note_deletion(key, entry)
+
+    def add_batch(
+        self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]
+    ) -> None:
+        """As :meth:`add` for each record. It also adds their ids and labels."""
+        entries, count = self.entries, len(self.entries)
+        has_tombstone = key_index.add_entries(
+            base_offset, records, versions, entries, self.record_ids, self.labels
+        )
+        if has_tombstone or self.first_versions:
+            for key, entry in entries[count:]:
+                self._note_deletion(key, entry)
+
+    def _note_deletion(self, key: bytes, entry: Entry) -> None:
         if entry.is_tombstone:
+            self.has_tombstone = True
             self.first_versions[key] = entry.version
         elif self.first_versions and self.first_versions.get(key, 0) > entry.version:
             # All records of the key were deleted, and its versions begin again.

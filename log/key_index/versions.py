@@ -10,74 +10,24 @@ the producer to the consumer. A compressed body has to be compressed again, with
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
-from fastcrc.crc64 import xz as crc64
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
 from quorumlog.log.format.compression import decompress, shrink, shrink_like
-from quorumlog.log.format.messages import parse_body
+from quorumlog.log.format.indexed import KeyedRecord as KeyedRecord
+from quorumlog.log.format.indexed import label_of as label_of
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.format.records import encode_versions
 from quorumlog.types import RECORD_ID as RECORD_ID
 from quorumlog.types import Buffer
-
-_LABEL_TAGS: Final = {"type": b"t", "correlation-id": b"c", "subject": b"s"}
-"""The headers of events by which the index finds records. The tags are stored."""
-
-
-class KeyedRecord(NamedTuple):
-    """What the index needs to know of a record that has a key.
-
-    ``delta`` is its offset minus the base_offset of the batch. ``record_id`` is empty if the record
-    has none. For ``labels``, see :func:`label_of`.
-    """
-
-    delta: int
-    key: bytes
-    is_tombstone: bool
-    record_id: bytes
-    labels: tuple[bytes, ...] = ()
-
-
-def label_of(header: str, value: bytes | None) -> bytes | None:
-    """The *label* under which the index has the records with ``value`` in this header, or with any
-    value if that is None. Other records may have the same label. None: they are not indexed."""
-    tag = _LABEL_TAGS.get(header)
-    if tag is None or header == "subject":  # readers only ask whether there is a subject
-        return tag
-    return None if value is None else tag + crc64(value).to_bytes(8)
-
-
-def keyed_records(body: RecordBatch) -> list[KeyedRecord]:
-    found = []
-    deltas = body.offset_deltas
-    # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
-    for number, record in enumerate(body.records[:]):
-        key = record.key
-        if key or record.HasField("key"):
-            record_id = b""
-            labels: tuple[bytes, ...] = ()
-            for header in record.headers[:]:
-                name = header.key
-                if name == RECORD_ID:
-                    record_id = header.value
-                elif name in _LABEL_TAGS and (label := label_of(name, header.value)):
-                    labels += () if label in labels else (label,)
-            delta = deltas[number] if deltas else number
-            fields = delta, key, not record.HasField("value"), record_id, labels
-            # Takes half the time of the constructor.
-            found.append(tuple.__new__(KeyedRecord, fields))
-    return found
 
 
 def versions_of(batch: Batch) -> tuple[list[KeyedRecord], tuple[int, ...]]:
     """The keyed records of a batch in the log, and their versions. No versions: the batch was
     appended without."""
-    body = parse_body(decompress(batch.body, batch.header.codec))
-    records, versions = keyed_records(body), tuple(body.key_versions[:])
+    records, versions = key_index.keyed_records(decompress(batch.body, batch.header.codec))
     # Release 0.1 did not know the field, so it stored whatever a client put there.
     return records, versions if len(versions) == len(records) else ()
 

@@ -40,10 +40,9 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidBatch, ProtocolError
-from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import HEADER_SIZE, SPARSE, Batch, decode_header
-from quorumlog.log.format.messages import parse_body_as
-from quorumlog.log.key_index.reading import versions_by_record
+from quorumlog.log.format.indexed import CRC_BITS, ROW_FIELDS, WHOLE_BATCH
+from quorumlog.log.key_index.reading import split_body, versions_by_record
 from quorumlog.log.segments.cipher import encrypted_size
 from quorumlog.log.segments.segment import DATA_START, Located
 from quorumlog.log.segments.segment_files import OpenSegment
@@ -53,12 +52,9 @@ from quorumlog.ports import Readable
 _MAGIC: Final = b"QLX\x01"
 _HEAD: Final = struct.Struct(f"<4sQ{HEADER_SIZE}s")
 _CRC: Final = struct.Struct("<I")
-ROW_FIELDS: Final = struct.Struct("<QIQq")
 
 HEAD_BYTES: Final = _HEAD.size + _CRC.size
 ROW_BYTES: Final = ROW_FIELDS.size + _CRC.size
-WHOLE_BATCH: Final = -2
-CRC_BITS: Final = 0xFFFF_FFFF
 
 _UNUSUAL: Final = (InvalidBatch, ValueError, struct.error)
 """A body is no message, its lists do not fit each other, or a version is too large."""
@@ -141,7 +137,7 @@ def encode_run(
     segment. ``body`` joins their bodies, and ``seed`` includes the first offset. None: each batch
     has to be encoded alone."""
     with suppress(*_UNUSUAL):
-        message = parse_body_as(EncodedBatch, body)
+        message = split_body(body)
         each_ms = chain.from_iterable(map(repeat, times_ms, counts))
         deltas = range(sum(counts))
         records = zip(deltas, message.records[:], each_ms, message.key_versions[:], strict=True)
@@ -153,7 +149,7 @@ def _record_rows(batch: Batch, position: int, seed: int) -> bytes | None:
     """None: the body is invalid, so readers have to take all of it."""
     header, body = batch.header, bytes(batch.body)
     with suppress(*_UNUSUAL):
-        message = parse_body_as(EncodedBatch, body)
+        message = split_body(body)
         encoded = message.records[:]
         versions, _ = versions_by_record(encoded, message.key_versions[:])
         deltas: Sequence[int] = range(header.record_count)

@@ -5,9 +5,9 @@ reads the whole batch, whose own checksum decides.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from itertools import takewhile
-from operator import attrgetter, itemgetter, sub
+from operator import attrgetter
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -22,17 +22,11 @@ from quorumlog.log.format.batch import (
     Batch,
     decode_header,
 )
+from quorumlog.log.format.indexed import ROW_FIELDS, WHOLE_BATCH
+from quorumlog.log.format.loops import loads
 from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.positions.file import (
-    CRC_BITS,
-    HEAD_BYTES,
-    ROW_BYTES,
-    ROW_FIELDS,
-    WHOLE_BATCH,
-    nothing_located,
-    read_located,
-)
+from quorumlog.log.positions.file import HEAD_BYTES, ROW_BYTES, nothing_located, read_located
 from quorumlog.log.reading.lookup import Lookup
 from quorumlog.log.reading.reader import batch_of
 from quorumlog.log.segments.disk_errors import is_interruption
@@ -42,10 +36,6 @@ from quorumlog.ports import File, read_each
 from quorumlog.runtime.cached_reads import WouldBlock
 
 Found = dict[int, EncodedRecord | Batch]
-_Fields = tuple[int, int, int, int]
-"""Of a row: the byte position and the size of its record or batch, the time and the version."""
-_Place = tuple[int, int]
-_PLACE: Final = itemgetter(0, 1)
 
 _MAX_FOUND_BYTES: Final = 256 * 1024
 """A call takes no further record at this size, and no read for several records is larger."""
@@ -178,6 +168,7 @@ def _read(
 ) -> int:
     """Add the next records while they are ``readable``. Returns the remaining room."""
     unread = list(takewhile(readable.__contains__, offsets[len(found) :]))
+    ends = range(DATA_START + 1, located.end + 1)
     while unread and room_bytes > 0:
         count, are_near = _next_group(unread)
         group, unread = unread[:count], unread[count:]
@@ -197,14 +188,16 @@ def _read(
             rows = read_each(file, [(HEAD_BYTES + it * ROW_BYTES, ROW_BYTES) for it in numbers])
             if min(map(len, rows)) < ROW_BYTES:
                 raise _BadRow
-        fields = list(map(ROW_FIELDS.unpack_from, rows))
-        places, room_bytes = _places(fields, located.end, room_bytes, 0 if data else _READ_BYTES)
+        read_bytes = 0 if data else _READ_BYTES
+        places, room_bytes = loads.places_in(rows, ends, _MAX_STORED_BYTES, room_bytes, read_bytes)
+        if not places:
+            raise _BadRow
         if data:
             parts = [data[position - begin : position - begin + size] for position, size in places]
         else:
             parts = read_each(opened.file, places)
         stored = dict(zip(places, parts, strict=True))
-        if not _add(opened, located.seed, zip(group, rows, fields, strict=True), stored, found):
+        if not _add(opened, located.seed, group, rows, stored, found):
             return 0
     return room_bytes
 
@@ -212,59 +205,46 @@ def _read(
 def _next_group(offsets: Sequence[int]) -> tuple[int, bool]:
     """How many of the first offsets are read together, and whether their rows are near each other.
     Otherwise each has reads of its own."""
-    distances = list(map(abs, map(sub, offsets[1:], offsets)))
-    near_count = len(list(takewhile(_NEAR_OFFSETS.__ge__, distances)))
-    if near_count:
-        return near_count + 1, True
-    far_count = len(list(takewhile(_NEAR_OFFSETS.__lt__, distances)))
-    is_last_far = far_count == len(distances)
-    return min(far_count + is_last_far, _MAX_FOUND_BYTES // _READ_BYTES), False
-
-
-def _places(
-    fields: Sequence[_Fields], end: int, room_bytes: int, read_bytes: int
-) -> tuple[list[_Place], int]:
-    """The places that the first rows name, each once, and the room after them. The rows are not
-    verified yet. Each place costs ``read_bytes`` more than its size."""
-    places = []
-    for place in dict.fromkeys(map(_PLACE, fields)):
-        position, size = place
-        if room_bytes <= 0 or not DATA_START < position + size <= end or size > _MAX_STORED_BYTES:
+    if len(offsets) == 1:
+        return 1, False
+    are_near = abs(offsets[1] - offsets[0]) <= _NEAR_OFFSETS
+    count = len(offsets)
+    for number in range(2, count):
+        if (abs(offsets[number] - offsets[number - 1]) <= _NEAR_OFFSETS) is not are_near:
+            count = number if are_near else number - 1  # a near pair begins the next group
             break
-        places.append(place)
-        room_bytes -= size + read_bytes
-    if not places:
-        raise _BadRow
-    return places, room_bytes
+    return count if are_near else min(count, _MAX_FOUND_BYTES // _READ_BYTES), are_near
 
 
 def _add(
     opened: OpenSegment,
     seed: int,
-    rows: Iterable[tuple[int, bytes, _Fields]],
-    stored: Mapping[_Place, bytes],
+    offsets: list[int],
+    rows: list[bytes],
+    stored: dict[tuple[int, int], bytes],
     found: Found,
 ) -> bool:
     """Verify the rows with what is ``stored`` at their places, and add their records. Returns
     whether it has added all."""
-    is_plain = opened.header.key is None  # otherwise only a whole batch is authenticated
-    batch: Batch | None = None
-    for offset, row, (position, size, timestamp_ms, version) in rows:
+    number = 0
+    while True:
+        if opened.header.key is None:  # otherwise only a whole batch is authenticated
+            number = loads.add_verified(found, offsets, rows, number, stored, seed)
+        if number == len(rows):
+            return True
+        position, size, _, version = ROW_FIELDS.unpack_from(rows[number])
         data = stored.get((position, size))
-        if batch is not None and batch.header.base_offset <= offset < batch.header.next_offset:
-            found[offset] = batch
-        elif data is None:
+        if data is None:
             return False
-        elif version == WHOLE_BATCH and crc32c(row, seed) == INTACT_CRC:
-            batch = _whole_batch(opened, position, data, offset)
-            if batch.header.flags & TRANSACTIONAL:
-                return False  # only `batches_at` hides aborted records
-            found[offset] = batch
-        elif is_plain and crc32c(row, crc32c(data, seed + offset & CRC_BITS)) == INTACT_CRC:
-            found[offset] = data, offset, timestamp_ms, version
-        else:
+        if version != WHOLE_BATCH or crc32c(rows[number], seed) != INTACT_CRC:
             raise _BadRow
-    return True
+        batch = _whole_batch(opened, position, data, offsets[number])
+        if batch.header.flags & TRANSACTIONAL:
+            return False  # only `batches_at` hides aborted records
+        in_batch = range(batch.header.base_offset, batch.header.next_offset)
+        while number < len(rows) and offsets[number] in in_batch:
+            found[offsets[number]] = batch
+            number += 1
 
 
 def _fill_their_batches(rows: bytes, count: int) -> bool:

@@ -5,9 +5,9 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
+from quorumlog.log.key_index import joining
 from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.recent import PreparedBatch
-from quorumlog.partition import keyed_records
 from quorumlog.partition.key_lookups import KeyLookups
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from sim.mutant import Mutant
@@ -112,7 +112,7 @@ KEY_MUTANTS: Final = (
     ),
     Mutant(
         "appends to one key joined",
-        keyed_records,
+        joining,
         "shares_of",
         _always_independent,
         5,

@@ -20,6 +20,8 @@ SUBJECTS: Final = (
     "decoding",
     "encoding",
     "from_kafka",
+    "key_index",
+    "loads",
     "runs",
     "to_kafka",
 )
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
     from quorumlog.log.format.loops.plain import decoding as decoding
     from quorumlog.log.format.loops.plain import encoding as encoding
     from quorumlog.log.format.loops.plain import from_kafka as from_kafka
+    from quorumlog.log.format.loops.plain import key_index as key_index
+    from quorumlog.log.format.loops.plain import loads as loads
     from quorumlog.log.format.loops.plain import runs as runs
     from quorumlog.log.format.loops.plain import to_kafka as to_kafka
 else:

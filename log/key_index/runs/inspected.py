@@ -6,7 +6,8 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from quorumlog.log.key_index.runs import histories, rows
+from quorumlog.log.format.loops import key_index
+from quorumlog.log.key_index.runs import rows
 from quorumlog.log.key_index.runs.layers import View
 from quorumlog.log.key_index.runs.rows import RemovedOffsets
 from quorumlog.log.key_index.runs.run import LongValue, Value, numbers_of, pieces_of
@@ -77,7 +78,7 @@ def _all_rows(view: View) -> Iterator[tuple[bytes, list[Value]]]:
 def _entries_of(newest_first: list[Value], start_offset: int) -> Iterator[Entry]:
     version = 0
     while True:
-        page = histories.entries(newest_first, start_offset, version, _PAGE_ENTRIES, reverse=False)
+        page = key_index.entries(newest_first, start_offset, version, _PAGE_ENTRIES, reverse=False)
         yield from page
         if len(page) < _PAGE_ENTRIES:
             return

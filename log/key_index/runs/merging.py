@@ -1,13 +1,15 @@
 """Writes one run with the rows of several, in short steps and in bounded memory.
 
-Each step takes a *window* of names from all inputs. Most names are in only one of them, so they
-are moved by dictionaries and ``sorted``, without code of ours for each row.
+Each step takes a *window* of names from all inputs. Most names are in only one of them, and their
+rows are copied as they are.
 """
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, cast
+from itertools import compress
+from typing import Final
 
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.key_index.runs.run import Pieces, Run, RunWriter, Value
 
 Join = Callable[[bytes, Sequence[Value]], bytes | Pieces]
@@ -58,9 +60,9 @@ class _Input:
         # Before all are taken, or the last few would make a window of their own.
         self._refill_at = len(names) // 2
 
-    def take_through(self, last: bytes) -> dict[bytes, Value]:
+    def take_through(self, last: bytes) -> tuple[list[bytes], list[Value]]:
         count = bisect_right(self.names, last)
-        rows = dict(zip(self.names[:count], self._values[:count], strict=True))
+        rows = self.names[:count], self._values[:count]
         del self.names[:count], self._values[:count]
         if len(self.names) <= self._refill_at:
             self._refill()
@@ -76,26 +78,14 @@ def merge(
     limit = -1 if joins_all else writer.block_bytes
     while inputs := [each for each in inputs if each.names]:
         last = min(each.names[-1] for each in inputs)
-        rows: dict[bytes, Value] = {}
-        older: dict[bytes, list[Value]] = {}
-        for each in inputs:
-            newer = each.take_through(last)
-            for name in filter(rows.__contains__, newer):
-                older.setdefault(name, []).append(rows[name])
-            rows.update(newer)
-        for name in [name for name, it in rows.items() if type(it) is not bytes or len(it) > limit]:
-            older.setdefault(name, [])
-        for name, values in older.items():
-            values.append(rows[name])
-            value = join(name, values)
+        window = [each.take_through(last) for each in inputs]
+        names, values, to_join = key_index.merged(window, limit)
+        for number in to_join:
+            value = join(names[number], values[number])
             if not isinstance(value, bytes):
                 value = writer.store(value)
             elif len(value) > writer.block_bytes:
                 value = writer.store([value])
-            if value:
-                rows[name] = value
-            else:
-                del rows[name]
-        names = sorted(rows)
-        writer.add(names, cast("list[bytes]", list(map(rows.__getitem__, names))))
+            values[number] = value
+        writer.add(list(compress(names, values)), list(filter(None, values)))
         yield

@@ -21,13 +21,14 @@ from operator import or_
 from struct import Struct
 from typing import Final, NamedTuple, cast
 
+from quorumlog.log.format.indexed import ID as ID
+from quorumlog.log.format.indexed import KEY as KEY
+from quorumlog.log.format.indexed import name_of as name_of
 from quorumlog.log.key_index.runs import histories
 from quorumlog.log.key_index.runs.run import Pieces, Value, numbers_of, pieces_of, value_of
 from quorumlog.log.key_index.store import NOTHING_COVERED, Covered
 
 DELETED: Final = b"d"
-ID: Final = b"i"
-KEY: Final = b"k"
 LABEL: Final = b"l"
 REMOVED: Final = b"r"
 
@@ -75,11 +76,6 @@ class State(NamedTuple):
     def garbage(self) -> tuple[int, ...]:
         """This changes whenever rows become useless."""
         return self.start_offset, self.removed_count, self.deleted_from
-
-
-def name_of(kind: bytes, text: bytes) -> bytes:
-    """Names have no zero byte. They keep the order and the prefixes of their texts."""
-    return kind + text.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1")
 
 
 def text_of(name: bytes) -> bytes:

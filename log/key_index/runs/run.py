@@ -27,6 +27,9 @@ from typing import Final, overload
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.log.format.indexed import Numbers
+from quorumlog.log.format.indexed import numbers_of as numbers_of
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.key_index.runs.blocks import BlockReader, BlockWriter
 
 NUMBER_BYTES: Final = 8
@@ -44,8 +47,6 @@ _MAX_FILTER_NAMES: Final = 8_000_000
 _MASK_COUNT: Final = 1021
 _ALL_BITS: Final = (1 << 64) - 1
 
-_NAMES_END: Final = Struct("=I")
-_BOUNDS: Final = Struct("=II")
 _REFERENCE: Final = Struct("=QQx")
 """The byte position of a long value, and its count of numbers. No value has this odd size."""
 _SUMMARY: Final = Struct("=7Q")
@@ -53,9 +54,10 @@ _SUMMARY: Final = Struct("=7Q")
 
 
 @cache
-def _masks() -> list[int]:
+def _masks() -> "array[int]":
     codes = (crc32c(b"%d" % number) for number in range(_MASK_COUNT))
-    return [sum({1 << (code >> shift & 63) for shift in (0, 6, 12, 18, 24)}) for code in codes]
+    shifts = 0, 6, 12, 18, 24
+    return array("Q", [sum({1 << (code >> shift & 63) for shift in shifts}) for code in codes])
 
 
 class LongValue:
@@ -96,13 +98,8 @@ class LongValue:
 
 
 Value = bytes | LongValue
-Numbers = memoryview | LongValue
 Pieces = Iterable[bytes]
 """A value that need not fit into memory."""
-
-
-def numbers_of(value: Value) -> Numbers:
-    return memoryview(value).cast("Q") if isinstance(value, bytes) else value
 
 
 def value_of(numbers: Iterable[int]) -> bytes:
@@ -152,21 +149,13 @@ class Run:
         if number < 0:
             return b""
         block = self.blocks.read(self._positions[number], self._sizes[number])
-        (names_end,) = _NAMES_END.unpack_from(block)
-        at = block.find(b"\0%b\0" % name, 4, names_end)
-        if at < 0:
-            return b""
-        begin, end = _BOUNDS.unpack_from(block, names_end + 4 * block.count(0, 4, at))
-        value = block[begin:end]
-        return LongValue(self.blocks, value) if end - begin == _REFERENCE.size else value
+        value = key_index.value_in(block, name)
+        return LongValue(self.blocks, value) if len(value) == _REFERENCE.size else value
 
     def rows_of(self, number: int) -> tuple[list[bytes], Sequence[Value]]:
         """The names and the values in one block."""
         block = self.blocks.read(self._positions[number], self._sizes[number])
-        (names_end,) = _NAMES_END.unpack_from(block)
-        names = block[5 : names_end - 1].split(b"\0")
-        bounds = array("I", block[names_end : names_end + 4 * len(names) + 4])
-        values = [block[begin:end] for begin, end in pairwise(bounds)]
+        names, values = key_index.rows_in(block)
         if _REFERENCE.size not in map(len, values):
             return names, values
         size = _REFERENCE.size
@@ -227,9 +216,7 @@ class RunWriter:
 
     def add(self, names: list[bytes], values: list[bytes]) -> None:
         """Add the next rows. A value above ``block_bytes`` goes through :meth:`store` first."""
-        words, masks, word_count = self._words, _masks(), len(self._words)
-        for code in map(crc32c, names):
-            words[code * word_count >> 32] |= masks[code % _MASK_COUNT]
+        key_index.add_to_filter(self._words, _masks(), names)
         self._row_count += len(names)
         names, values = self._names + names, self._values + values
         ends = list(accumulate(map(add, map(len, names), map(len, values)), initial=0))
@@ -240,10 +227,7 @@ class RunWriter:
         self._names, self._values = names[begin:], values[begin:]
 
     def _add_block(self, names: list[bytes], values: list[bytes]) -> None:
-        joined = b"\0%b\0" % b"\0".join(names)
-        names_end = _NAMES_END.size + len(joined)
-        bounds = array("I", accumulate(map(len, values), initial=names_end + 4 * len(names) + 4))
-        block = b"".join((_NAMES_END.pack(names_end), joined, bounds, *values))
+        block = key_index.encode_block(names, values)
         fence = names[0]
         if len(fence) > _SHORT_NAME_BYTES:
             fence = fence[: _common_bytes(self._last_name, fence) + 1]

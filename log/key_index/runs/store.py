@@ -10,6 +10,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import StorageError
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.key_index.runs import histories, rows
 from quorumlog.log.key_index.runs.layers import Layers, Memory, View
 from quorumlog.log.key_index.runs.rows import (
@@ -88,9 +89,11 @@ class RunKeyStore:
         self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
     ) -> list[Entry]:
         name = name_of(KEY, key)
-        return self._read(
-            lambda view: histories.entries(view.values(name), start_offset, version, limit, reverse)
-        )
+
+        def query(view: View) -> list[Entry]:
+            return key_index.entries(view.values(name), start_offset, version, limit, reverse)
+
+        return self._read(query)
 
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> list[bytes]:
         _leave_event_loop()
@@ -311,15 +314,11 @@ def _search(
 
 
 def _rows_of(changes: Changes) -> dict[bytes, bytes]:
-    new = {name_of(ID, each): _NUMBER.pack(offset) for each, offset in changes.record_ids}
+    new = key_index.id_rows(changes.record_ids)
     for label, offsets in changes.labels.items():
         new[name_of(LABEL, label)] = value_of(offsets)
-    of_keys: dict[bytes, list[bytes]] = {}
-    for key, entry in changes.entries:
-        of_keys.setdefault(key, []).append(histories.of_entry(entry))
-    for key, values in of_keys.items():
-        value = values[0] if len(values) == 1 else rows.whole(histories.joined(values))
-        new[name_of(KEY, key)] = value
+    for name, values in key_index.add_key_rows(new, changes.entries).items():
+        new[name] = rows.whole(histories.joined(values))
     return new
 
 
@@ -349,7 +348,7 @@ def _deletions(
         name = name_of(KEY, key)
         added: list[Value] = [new[name]] if name in new else []
         values = [*added, *view.values(name)]
-        deleted = histories.entries(values, 0, first_version - 1, 1, reverse=True)
+        deleted = key_index.entries(values, 0, first_version - 1, 1, reverse=True)
         if deleted:
             hiding = histories.hiding_before(deleted[0].offset + 1)
             changed[name] = rows.whole(histories.joined([*added, hiding]))
@@ -360,6 +359,6 @@ def _deletions(
 
 
 def _entries_before(newest_first: Iterable[Value], version: int) -> Iterator[Entry]:
-    while page := histories.entries(newest_first, 0, version - 1, _PAGE_ENTRIES, reverse=True):
+    while page := key_index.entries(newest_first, 0, version - 1, _PAGE_ENTRIES, reverse=True):
         yield from page
         version = page[-1].version

@@ -37,10 +37,10 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.log.key_index.appends import KeyedAppends, KnownRecordId
+from quorumlog.log.key_index.appends import MAX_JOINED_BYTES, KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
+from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.page_read import IdRead, PageRead, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys

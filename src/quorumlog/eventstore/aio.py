@@ -18,7 +18,7 @@ that state: in ``_cache``, and in ``_snapshots`` if the code that opens the stor
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, islice, starmap
 from time import time_ns
 from types import TracebackType
@@ -35,7 +35,6 @@ from quorumlog.errors import (
     WrongExpectedVersion,
 )
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
-from quorumlog.eventstore.aggregates.calls import TaskCalls
 from quorumlog.eventstore.append_times import AppendTimes
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -97,6 +96,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.calls import TaskCalls
     from quorumlog.eventstore.backward import Window
 
 S = TypeVar("S")
@@ -127,7 +127,6 @@ class AsyncEventStore:
         self._first_count = SHORT_PAGE_RECORDS
         self._stream_filter = StreamFilter(self._types)
         self._subjects = Subjects(subject_keys)
-        self._calls = TaskCalls()
         self._cache = SnapshotCache()
         self._snapshots: AsyncSnapshotStore | None = None
         self._check_may_erase: AsyncPermissionCheck | None = None
@@ -285,6 +284,12 @@ class AsyncEventStore:
 
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return AsyncAggregates(engine, self._calls)
+
+    @cached_property
+    def _calls(self) -> "TaskCalls":
+        from quorumlog.eventstore.aggregates.calls import TaskCalls
+
+        return TaskCalls()
 
     def read(
         self,

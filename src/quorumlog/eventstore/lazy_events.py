@@ -1,29 +1,16 @@
 """Events whose records are decoded only if the program asks for more than stream, type and data.
 
-A record is a protobuf message. An event store usually writes these bytes::
-
-    0A  size  key       the stream; a size below 128 has one byte
-    12  size  value     the data; a size below 16,384 has one or two bytes
-    _ID_HEAD  id        the first header
-    headers             the others, which many events have in common
+``log/format/loops/plain/loads.py`` cuts them out of the records that have the usual layout.
 """
 
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import _NOT_DECODED, CODEC, SCHEMA, SUBJECT, TYPE, Event
-from quorumlog.log.format.messages import parse_record
+from quorumlog.log.format.loops import loads
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
-from quorumlog.types import RECORD_ID, VersionedRecord
-
-_KEY_TAG: Final = 0x0A
-_VALUE_TAG: Final = 0x12
-_MORE: Final = 0x80
-"""This bit of a varint says that another byte follows."""
-_ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
-"""A header of 32 bytes (``1A 20``), its name of 12 (``0A 0C``), and a value of 16 (``12 10``)."""
-_ID_HEADER_BYTES: Final = len(_ID_HEAD) + 16
+from quorumlog.types import VersionedRecord
 
 
 class Kind:
@@ -56,40 +43,18 @@ class Kinds(dict[bytes, Kind | None]):
         """False once the program has registered another class, which can change the decoders."""
         return self._class_count == len(self._types._by_name)
 
-    def event_of(self, stored: EncodedRecord) -> "LazyEvent | None":
-        """Return None if the record has another layout, is encrypted, or is no event."""
-        message = stored[0]
-        try:
-            key_size = message[1]
-            key_end = 2 + key_size
-            if message[0] != _KEY_TAG or key_size >= _MORE or message[key_end] != _VALUE_TAG:
-                return None
-            value_size = message[key_end + 1]
-            value_begin = key_end + 2
-            if value_size >= _MORE:
-                high_bits = message[value_begin]
-                if high_bits >= _MORE:
-                    return None
-                value_size += (high_bits << 7) - _MORE
-                value_begin += 1
-        except IndexError:
-            return None
-        value_end = value_begin + value_size
-        if not message.startswith(_ID_HEAD, value_end):
-            return None
-        kind = self[message[value_end + _ID_HEADER_BYTES :]]
-        if kind is None:
-            return None
-        return LazyEvent(stored, kind, message[2:key_end], message[value_begin:value_end])
+    def events_of(self, records: Iterable[EncodedRecord]) -> "list[LazyEvent | EncodedRecord]":
+        """A record stays as it is if it has another layout, is encrypted, or is no event."""
+        return loads.cut_events(records, self, LazyEvent)
 
     def __missing__(self, encoded: bytes) -> Kind | None:
         kind = self[encoded] = self._parse(encoded)
         return kind
 
     def _parse(self, encoded: bytes) -> Kind | None:
-        fields = parse_record(encoded)
-        headers = {header.key: header.value for header in fields.headers[:]}
-        if fields.HasField("key") or fields.HasField("value") or SUBJECT in headers:
+        rest = decoded(encoded, 0, 0, 0)
+        headers = rest.headers
+        if rest.key is not None or rest.value is not None or SUBJECT in headers:
             return None
         try:
             names = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")

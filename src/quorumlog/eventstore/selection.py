@@ -139,15 +139,16 @@ class EventFilter:
 
             kinds = Kinds(self._types)
         events: list[Event] = []
-        names, prefix, lazy_event = self._names, self._prefix, kinds.event_of
-        for stored in candidates:
-            event = lazy_event(stored)
-            if event is None:
-                chosen = self.select([decoded(*stored)])
+        names, prefix = self._names, self._prefix
+        for event in kinds.events_of(candidates):
+            if isinstance(event, tuple):
+                chosen = self.select([decoded(*event)])
                 if chosen and SUBJECT in chosen[0].headers:
                     return None
                 events += events_of(self._types, chosen)
-            elif (names is None or event._kind.name in names) and event._key.startswith(prefix):
+            elif names is not None and event._kind.name not in names:
+                continue
+            elif not prefix or event._key.startswith(prefix):
                 events.append(event)
         if len(kinds) < self._max_kept_kinds:
             self._kinds = kinds

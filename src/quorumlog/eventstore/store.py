@@ -23,6 +23,7 @@ written by hand, because they behave differently:
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import cached_property
 from itertools import chain, islice, starmap
 from threading import Timer
 from time import time_ns
@@ -40,7 +41,6 @@ from quorumlog.errors import (
     WrongExpectedVersion,
 )
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
-from quorumlog.eventstore.aggregates.calls import ThreadCalls
 from quorumlog.eventstore.append_times import AppendTimes
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -102,6 +102,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.calls import ThreadCalls
     from quorumlog.eventstore.backward import Window
 
 S = TypeVar("S")
@@ -297,7 +298,6 @@ class EventStore:
         self._first_count = SHORT_PAGE_RECORDS
         self._stream_filter = StreamFilter(self._types)
         self._subjects = Subjects(subject_keys)
-        self._calls = ThreadCalls()
         self._cache = SnapshotCache()
         self._snapshots: SnapshotStore | None = None
         self._check_may_erase: PermissionCheck | None = None
@@ -455,6 +455,12 @@ class EventStore:
 
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return Aggregates(engine, self._calls)
+
+    @cached_property
+    def _calls(self) -> "ThreadCalls":
+        from quorumlog.eventstore.aggregates.calls import ThreadCalls
+
+        return ThreadCalls()
 
     @complete_read
     def list_streams(self, prefix: str = "") -> Iterator[str]:

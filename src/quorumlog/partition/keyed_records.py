@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.errors import (
     ConditionFailed,
@@ -25,7 +25,6 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import KnownRecordId, ParsedAppend
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.joining import Append, NotIndependent, joined, shares_of
 from quorumlog.log.key_index.page_read import IdRead, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.recent import PreparedBatch
@@ -41,6 +40,9 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.quoting import command_line
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_index.joining import Append
 
 _MAX_KEYS: Final = 1000
 _BULK_RECORDS: Final = 100
@@ -174,15 +176,16 @@ class KeyedPartition:
         return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def append_together(
-        self, appends: Sequence[Append], fencing_token: int, admission: Admission | None
+        self, appends: Sequence["Append"], fencing_token: int, admission: Admission | None
     ) -> Sequence[GroupedOutcome]:
         """As :meth:`append` for each of ``appends``, which are not compressed. They share a batch
         where possible."""
+        from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
         from quorumlog.partition.append_groups import AppendGroup
 
         order = asyncio.Lock()
 
-        def join(some: Sequence[Append]) -> Awaitable[list[KeyedAck]] | None:
+        def join(some: Sequence["Append"]) -> Awaitable[list[KeyedAck]] | None:
             try:
                 self._check_unchanged()
                 prepared = self._check(*joined(some), None, None, admission)
@@ -195,7 +198,7 @@ class KeyedPartition:
                 return None
             return _acks(shares, ack)
 
-        def alone(append: Append) -> Awaitable[KeyedAck]:
+        def alone(append: "Append") -> Awaitable[KeyedAck]:
             return self.append(*append, None, fencing_token, None, admission, order)
 
         return await AppendGroup(appends, self.index.lookups, join, alone).outcomes()

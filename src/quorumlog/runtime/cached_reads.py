@@ -97,16 +97,17 @@ def read_page_cache(descriptor: int, byte_position: int, size_bytes: int) -> byt
 
 def read_each_cached(descriptor: int, places: Sequence[tuple[int, int]]) -> list[bytes]:
     """:func:`read_page_cache` for each byte position and size."""
-    sizes = [size_bytes for _, size_bytes in places]
-    if _NO_WAIT is not None and max(sizes) <= _MAX_COPIED_BYTES:
-        buffers = list(map(bytearray, sizes))
-        try:
-            got = [
-                os.preadv(descriptor, [buffer], byte_position, _NO_WAIT)
-                for buffer, (byte_position, _) in zip(buffers, places, strict=True)
-            ]
-            if got == sizes:
-                return list(map(bytes, buffers))
-        except OSError as error:
-            reraise_interruption(error)
-    return [read_page_cache(descriptor, *place) for place in places]
+    parts: list[bytes] = []
+    try:
+        for byte_position, size_bytes in places:
+            if _NO_WAIT is None or size_bytes > _MAX_COPIED_BYTES:
+                break
+            buffer = bytearray(size_bytes)
+            if os.preadv(descriptor, [buffer], byte_position, _NO_WAIT) < size_bytes:
+                break
+            parts.append(bytes(buffer))
+        else:
+            return parts
+    except OSError as error:
+        reraise_interruption(error)
+    return parts + [read_page_cache(descriptor, *place) for place in places[len(parts) :]]

@@ -115,7 +115,13 @@ class SystemFile:
     def read_each(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
         if not may_block():
             return read_each_cached(self._descriptor, places)
-        return [self.read_at(byte_position, size_bytes) for byte_position, size_bytes in places]
+        parts = []
+        for byte_position, size_bytes in places:
+            data = os.pread(self._descriptor, size_bytes, byte_position)
+            if len(data) < size_bytes:
+                data += self.read_at(byte_position + len(data), size_bytes - len(data))
+            parts.append(data)
+        return parts
 
     def read_unless_cold(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
         """As ``read_each``, but raise WouldBlock if the page cache is known to lack the bytes."""

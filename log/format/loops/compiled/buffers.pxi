@@ -2,12 +2,14 @@
 # address of bytes: each function here checks its bounds first.
 
 cimport cython
-from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.buffer cimport PyBUF_SIMPLE, PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
+from cpython.object cimport Py_TYPE
+from cpython.tuple cimport PyTuple_Check, PyTuple_GET_ITEM, PyTuple_GET_SIZE
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
-from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memcmp, memcpy
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memchr, memcmp, memcpy
 
 from fastcrc.crc32 import iscsi as library_crc32c
 
@@ -17,6 +19,9 @@ cdef extern from *:
         PyTuple_Type.tp_new((PyTypeObject *) (kind), (arguments), NULL)
     """
     object quorumlog_new_tuple(type kind, tuple arguments)
+    bint PyObject_IS_GC(object)
+    bint PyObject_GC_IsTracked(object)
+    void PyObject_GC_UnTrack(void*)
 
 cdef enum:
     MAX_SIZE_BYTES = 4  # of a varint that is a size: enough for 256 MiB
@@ -282,6 +287,78 @@ cdef class Writer:
         return PyBytes_FromStringAndSize(<const char*> self.data, self.size)
 
 
+# -- numbers of a fixed size, and sorted names -----------------------------------------------------
+
+cdef inline Reader part_of(Reader reader, uint64_t begin, uint64_t end) except *:
+    """The bytes `[begin, end)` of those that `reader` has left."""
+    if not begin <= end <= <uint64_t> size_of(reader):
+        raise Unusual
+    return Reader(reader.data, reader.at + begin, reader.at + end)
+
+
+cdef inline uint64_t native_at(Reader reader, uint64_t at, int size) except? 0:
+    """The number of 4 or else 8 bytes at `at`, in the byte order of the machine."""
+    cdef Reader part = part_of(reader, at, at + (4 if size == 4 else 8))
+    cdef uint32_t narrow
+    cdef uint64_t wide
+    if size == 4:
+        memcpy(&narrow, part.data + part.at, 4)
+        return narrow
+    memcpy(&wide, part.data + part.at, 8)
+    return wide
+
+
+cdef inline int put_native(Writer out, uint64_t number, int size) except -1:
+    """The reverse of `native_at`."""
+    cdef uint32_t narrow = <uint32_t> number
+    if size != 4:
+        return out.put(Reader(<const uint8_t*> &number, 0, 8))
+    if narrow != number:
+        raise OverflowError
+    return out.put(Reader(<const uint8_t*> &narrow, 0, 4))
+
+
+cdef inline uint64_t take_little_endian(Reader* reader, int size) except? 0:
+    cdef uint64_t number = 0
+    cdef int count
+    for count in range(min(size, 8)):
+        number |= <uint64_t> take_byte(reader) << 8 * count
+    return number
+
+
+cdef inline int take_terminated(Reader* reader, Reader* part) except -1:
+    """Let `part` read up to the next zero byte, and skip that."""
+    cdef const uint8_t* begin = reader.data + reader.at
+    cdef const uint8_t* zero = <const uint8_t*> memchr(begin, 0, size_of(reader[0]))
+    if zero == NULL:
+        raise Unusual
+    take_part(reader, zero - begin, part)
+    return take_byte(reader)
+
+
+cdef inline int compare(Reader one, Reader other) noexcept:
+    """Negative, 0 or positive, as Python orders bytes."""
+    cdef Py_ssize_t size = min(size_of(one), size_of(other))
+    cdef int order = memcmp(one.data + one.at, other.data + other.at, size) if size else 0
+    return order or (size_of(one) > size) - (size_of(other) > size)
+
+
+cdef inline int set_bits(words, uint64_t number, uint64_t bits) except -1:
+    """As `words[number] |= bits`, for a buffer with numbers of 8 bytes."""
+    cdef Py_buffer view
+    cdef uint64_t word
+    PyObject_GetBuffer(words, &view, PyBUF_WRITABLE)
+    try:
+        if number >= <uint64_t> view.len // 8:
+            raise IndexError(number)
+        memcpy(&word, <uint8_t*> view.buf + 8 * number, 8)
+        word |= bits
+        memcpy(<uint8_t*> view.buf + 8 * number, &word, 8)
+    finally:
+        PyBuffer_Release(&view)
+    return 0
+
+
 # -- objects ---------------------------------------------------------------------------------------
 
 cdef inline object new_tuple(type kind, tuple items):
@@ -289,3 +366,17 @@ cdef inline object new_tuple(type kind, tuple items):
     if kind is None or not issubclass(kind, tuple):
         raise TypeError(f"{kind!r} is not a subclass of tuple")
     return quorumlog_new_tuple(kind, (items,))
+
+
+cdef inline object untracked(items):
+    """Hide a new tuple from the garbage collector, unless it can be part of a cycle. Python does so
+    itself for plain tuples, but many named ones that live for a while cause full collections."""
+    cdef Py_ssize_t number
+    if not PyTuple_Check(items) or Py_TYPE(items).tp_dictoffset:
+        return items
+    for number in range(PyTuple_GET_SIZE(items)):
+        item = <object> PyTuple_GET_ITEM(items, number)
+        if PyObject_IS_GC(item) and (not PyTuple_Check(item) or PyObject_GC_IsTracked(item)):
+            return items
+    PyObject_GC_UnTrack(<void*> items)
+    return items
