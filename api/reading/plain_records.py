@@ -17,13 +17,11 @@ from quorumlog.errors import (
     ProtocolError,
 )
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.messages import parse_plain
+from quorumlog.log.format.loops import scanning
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.partition.values import Fetch
-from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.runtime.varints import varint
 
 _SLICE_BYTES: Final = 128 * 1024
 """So much is converted in one step, unless a single record is larger."""
@@ -34,11 +32,6 @@ _POSITION_BYTES: Final = 24
 _MAX_EXPANSION: Final = 4
 """Of compressed batches, about this many times the size of a read is kept. The rest is read again.
 """
-
-_OFFSET_HEADS: Final = [bytes([0x28, 0x80 | low]) for low in range(128)]
-"""The tag of ``Record.offset`` with the first byte of its varint, by the lowest seven bits."""
-_NULL_HEADER: Final = b"\x18\x01"
-"""``Header.is_null``, which Kafka producers can set."""
 
 
 class PlainRecords(NamedTuple):
@@ -140,14 +133,17 @@ async def take_records(slices: deque[PageSlice], partition: int, max_bytes: int)
     encoded: list[bytes] = []
     while slices and (not encoded or _size_of(slices[0]) <= max_bytes):
         await defer_if_long(Work.READ)
+        first = slices[0]
         try:
-            encoded.append(_encoded(slices[0], partition))
+            encoded.append(
+                scanning.placed(first.body, partition, first.offsets, first.timestamps_ms)
+            )
         except InvalidBatch:
             if not encoded:
                 raise
             break  # the next call raises it, after these records
-        max_bytes -= _size_of(slices[0])
-        newest_ms = slices[0].timestamps_ms[-1]
+        max_bytes -= _size_of(first)
+        newest_ms = first.timestamps_ms[-1]
         offsets += slices.popleft().offsets
     next_offset = offsets[-1] + 1
     is_dense = next_offset - offsets[0] == len(offsets)
@@ -157,39 +153,3 @@ async def take_records(slices: deque[PageSlice], partition: int, max_bytes: int)
 
 def _size_of(records: PageSlice) -> int:
     return len(records.body) + _POSITION_BYTES * len(records.offsets)
-
-
-def _encoded(records: PageSlice, partition: int) -> bytes:
-    """A stored record has the field numbers of a plain one, so this only appends its position.
-    That is faster than setting the fields of a message."""
-    body, offsets, timestamps_ms = records
-    parsed = parse_plain(body, len(offsets))
-    parsed.DiscardUnknownFields()
-    parsed.ClearField("key_versions")
-    body = parsed.SerializeToString()
-    if _NULL_HEADER in body and _has_unknown_fields(body):
-        # With this third field, some parsers do not take a header for an entry of a map.
-        for record in parsed.records:
-            for header in record.headers:
-                header.is_null = False
-        body = parsed.SerializeToString()
-    position = pb.Record(partition=partition)
-    placed = []
-    high_bits, high_end, others = b"", 0, b""
-    last_ms = -1
-    stored = EncodedBatch.FromString(body).records[:]
-    for fields, offset, timestamp_ms in zip(stored, offsets, timestamps_ms, strict=True):
-        if offset >= high_end or timestamp_ms != last_ms:
-            if offset >= high_end:
-                high_bits, high_end = varint(offset >> 7), (offset | 0x7F) + 1
-            position.timestamp_ms = last_ms = timestamp_ms
-            others = high_bits + position.SerializeToString()
-        placed.append(fields + _OFFSET_HEADS[offset & 0x7F] + others)
-    return EncodedBatch(records=placed).SerializeToString()
-
-
-def _has_unknown_fields(body: bytes) -> bool:
-    plain = pb.ReadResponse.FromString(body)
-    size_bytes = plain.ByteSize()
-    plain.DiscardUnknownFields()
-    return plain.ByteSize() < size_bytes

@@ -24,13 +24,17 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fquorumlog/log/_pb/columns.proto\x12\x15quorumlog.log.columns\"G\n\x07\x43olumns\x12\x0c\n\x04keys\x18\x01 \x03(\x0c\x12\x0e\n\x06values\x18\x02 \x03(\x0c\x12\x0f\n\x07headers\x18\x03 \x03(\x0c\x12\r\n\x05times\x18\t \x03(\x12\">\n\x0bMergedBatch\x12/\n\x07records\x18\x01 \x01(\x0b\x32\x1e.quorumlog.log.columns.Columns\"m\n\nTimesBatch\x12\x39\n\x07records\x18\x01 \x03(\x0b\x32(.quorumlog.log.columns.TimesBatch.Record\x1a$\n\x06Record\x12\x11\n\x04time\x18\t \x01(\x12H\x00\x88\x01\x01\x42\x07\n\x05_time\"T\n\x0c\x45ncodedBatch\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x19\n\roffset_deltas\x18\x02 \x03(\rB\x02\x10\x01\x12\x18\n\x0ckey_versions\x18\x03 \x03(\x04\x42\x02\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fquorumlog/log/_pb/columns.proto\x12\x15quorumlog.log.columns\"G\n\x07\x43olumns\x12\x0c\n\x04keys\x18\x01 \x03(\x0c\x12\x0e\n\x06values\x18\x02 \x03(\x0c\x12\x0f\n\x07headers\x18\x03 \x03(\x0c\x12\r\n\x05times\x18\t \x03(\x12\">\n\x0bMergedBatch\x12/\n\x07records\x18\x01 \x01(\x0b\x32\x1e.quorumlog.log.columns.Columns\"m\n\nTimesBatch\x12\x39\n\x07records\x18\x01 \x03(\x0b\x32(.quorumlog.log.columns.TimesBatch.Record\x1a$\n\x06Record\x12\x11\n\x04time\x18\t \x01(\x12H\x00\x88\x01\x01\x42\x07\n\x05_time\"\x8a\x03\n\x0bPlacedBatch\x12:\n\x07records\x18\x01 \x03(\x0b\x32).quorumlog.log.columns.PlacedBatch.Record\x12\x19\n\roffset_deltas\x18\x02 \x03(\rB\x02\x10\x01\x12\x18\n\x0ckey_versions\x18\x03 \x03(\x04\x42\x02\x10\x01\x1a$\n\x06Header\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x1a\xe3\x01\n\x06Record\x12\x10\n\x03key\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x12\n\x05value\x18\x02 \x01(\x0cH\x01\x88\x01\x01\x12:\n\x07headers\x18\x03 \x03(\x0b\x32).quorumlog.log.columns.PlacedBatch.Header\x12\x11\n\tpartition\x18\x04 \x01(\r\x12\x0e\n\x06offset\x18\x05 \x01(\x04\x12\x14\n\x0ctimestamp_ms\x18\x06 \x01(\x04\x12\x1a\n\revent_time_ms\x18\t \x01(\x12H\x02\x88\x01\x01\x42\x06\n\x04_keyB\x08\n\x06_valueB\x10\n\x0e_event_time_ms\"T\n\x0c\x45ncodedBatch\x12\x0f\n\x07records\x18\x01 \x03(\x0c\x12\x19\n\roffset_deltas\x18\x02 \x03(\rB\x02\x10\x01\x12\x18\n\x0ckey_versions\x18\x03 \x03(\x04\x42\x02\x10\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorumlog.log._pb.columns_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_PLACEDBATCH'].fields_by_name['offset_deltas']._loaded_options = None
+  _globals['_PLACEDBATCH'].fields_by_name['offset_deltas']._serialized_options = b'\020\001'
+  _globals['_PLACEDBATCH'].fields_by_name['key_versions']._loaded_options = None
+  _globals['_PLACEDBATCH'].fields_by_name['key_versions']._serialized_options = b'\020\001'
   _globals['_ENCODEDBATCH'].fields_by_name['offset_deltas']._loaded_options = None
   _globals['_ENCODEDBATCH'].fields_by_name['offset_deltas']._serialized_options = b'\020\001'
   _globals['_ENCODEDBATCH'].fields_by_name['key_versions']._loaded_options = None
@@ -43,6 +47,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TIMESBATCH']._serialized_end=304
   _globals['_TIMESBATCH_RECORD']._serialized_start=268
   _globals['_TIMESBATCH_RECORD']._serialized_end=304
-  _globals['_ENCODEDBATCH']._serialized_start=306
-  _globals['_ENCODEDBATCH']._serialized_end=390
+  _globals['_PLACEDBATCH']._serialized_start=307
+  _globals['_PLACEDBATCH']._serialized_end=701
+  _globals['_PLACEDBATCH_HEADER']._serialized_start=435
+  _globals['_PLACEDBATCH_HEADER']._serialized_end=471
+  _globals['_PLACEDBATCH_RECORD']._serialized_start=474
+  _globals['_PLACEDBATCH_RECORD']._serialized_end=701
+  _globals['_ENCODEDBATCH']._serialized_start=703
+  _globals['_ENCODEDBATCH']._serialized_end=787
 # @@protoc_insertion_point(module_scope)

@@ -21,8 +21,7 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_BOUNDED, CODEC_KAFKA, CODEC_NONE, Batch
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.messages import MAX_TIME_BYTES, TIME_TAG
-from quorumlog.log.format.record_cut import Unusual, cut_field
+from quorumlog.log.format.messages import MAX_TIME_BYTES, RECORD_TAG, TIME_TAG, end_of_field
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.view import LogView
 
@@ -108,7 +107,9 @@ def _seems_timed(batch: Batch) -> bool:
         return bool(batch.header.codec & CODEC_BOUNDED)
     try:
         body = bytes(decompress(batch.body, batch.header.codec)[:_FIRST_RECORD_BYTES])
-        _, end = cut_field(body, 0, len(body))
-    except (QuorumlogError, Unusual, IndexError):
+    except QuorumlogError:
+        return False
+    end = end_of_field(body, 0, RECORD_TAG)
+    if end is None:
         return False
     return re.search(_TIME_AT_END, body[end - MAX_TIME_BYTES : end]) is not None

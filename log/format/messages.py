@@ -7,6 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import InvalidBatch
+from quorumlog.runtime.varints import read_varint
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
@@ -23,6 +24,9 @@ TIME_TAG: Final = 0x48
 
 MAX_TIME_BYTES: Final = 8
 """The size of the field of an event time within the years 1 to 9999."""
+
+_MAX_SIZE_BYTES: Final = 4
+"""Of a varint that is a size in a body."""
 
 _View = TypeVar("_View", bound="Message")
 
@@ -71,6 +75,19 @@ def parse_plain(data: bytes, record_count: int) -> "RecordBatch":
     if len(batch.records) != record_count:
         raise wrong_count(record_count, len(batch.records))
     return batch
+
+
+def end_of_field(data: bytes, at: int, tag: int) -> int | None:
+    """Where the field ends that begins at byte ``at``. None: there is no whole field with this tag
+    and a size."""
+    try:
+        size, content_at = read_varint(data, at + 1)
+    except IndexError:
+        return None
+    end = content_at + size
+    if data[at] != tag or content_at > at + 1 + _MAX_SIZE_BYTES or end > len(data):
+        return None
+    return end
 
 
 def time_of(record: "RecordMessage") -> int | None:

@@ -4,17 +4,13 @@ A page can end with a batch of a million records, and decoding those at once wou
 A *slice* is a plain body with some of them, or with the records of many small batches.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import accumulate
 from typing import Final, NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from quorumlog.errors import InvalidBatch
-from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.format.messages import parse_plain
+from quorumlog.log.format.loops import decoding, scanning
 from quorumlog.log.format.page import Joined, Page
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import plain_body
@@ -59,7 +55,7 @@ def _run_at(page: Page, start: int, max_bytes: int) -> tuple[PageSlice, int]:
     if len(page) > 1 and page.counts[-1] <= SLICE_RECORDS:  # only the last batch can be large
         with suppress(InvalidBatch):  # then each batch is read alone, up to the invalid one
             joined = page.joined(start, max_bytes)
-            parse_plain(joined.body, len(joined.offsets))
+            decoding.parse(joined.body, len(joined.offsets))
             return PageSlice(joined.body, joined.offsets, joined.timestamps_ms), joined.end
     number = page.number_at(start)
     batch = page.batch(number)
@@ -74,19 +70,6 @@ def _run_at(page: Page, start: int, max_bytes: int) -> tuple[PageSlice, int]:
 
 def _divided(run: PageSlice, wanted: range, max_bytes: int) -> Iterator[PageSlice]:
     """Slices of the records with the numbers ``wanted``. The others are not decoded."""
-    try:
-        encoded: Sequence[bytes] = EncodedBatch.FromString(run.body).records
-    except DecodeError:
-        encoded = ()
-    if len(encoded) != len(run.offsets):
-        parse_plain(run.body, len(run.offsets))  # raises the error
-    for first in wanted[::SLICE_RECORDS]:
-        records = encoded[first : min(first + SLICE_RECORDS, wanted.stop)]
-        bounds = [0, *accumulate(map(len, records))]
-        at = 0
-        while at < len(records):
-            stop = max(bisect_right(bounds, bounds[at] + max_bytes) - 1, at + 1)
-            body = EncodedBatch(records=records[at:stop]).SerializeToString()
-            numbers = slice(first + at, first + stop)
-            yield PageSlice(body, run.offsets[numbers], run.timestamps_ms[numbers])
-            at = stop
+    count = len(run.offsets)
+    for numbers, body in scanning.divided(run.body, count, wanted, SLICE_RECORDS, max_bytes):
+        yield PageSlice(body, run.offsets[numbers], run.timestamps_ms[numbers])

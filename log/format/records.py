@@ -31,13 +31,11 @@ from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.format.compression import decompress, require_codec
 from quorumlog.log.format.messages import (
+    end_of_field,
     message_classes,
     parse_body,
     parse_plain,
-    parse_record,
-    wrong_count,
 )
-from quorumlog.log.format.record_cut import Unusual, cut_field, cut_record
 from quorumlog.log.format.record_forms import STORED
 from quorumlog.runtime.varints import read_varint, varint
 from quorumlog.types import (
@@ -183,31 +181,11 @@ def iterate_keyed(
     a record without a key is None. A record without a value is a tombstone.
 
     Raises:
-        InvalidBatch: the body does not match its header. This may be raised after some records.
+        InvalidBatch: the body does not match its header.
         CodecUnavailable: the library of the codec is not installed.
     """
-    data = bytes(decompress(body, header.codec))
-    deltas, at = _deltas_of(header, data)
-    length = len(data)
-    number = 0
-    while at < length:
-        try:
-            end, key, value, _ = cut_record(data, at, length)
-            is_tombstone = value is None
-        except (Unusual, IndexError):
-            try:
-                content_at, end = cut_field(data, at, length)
-            except (Unusual, IndexError):
-                yield from _keyed_rest(data[at:], deltas, number)
-                return
-            key, is_tombstone = _key_of(parse_record(data[content_at:end]))
-        if number == len(deltas):
-            raise wrong_count(number, number + 1)
-        yield deltas[number], key, is_tombstone, data[at:end]
-        at = end
-        number += 1
-    if number != len(deltas):
-        raise wrong_count(len(deltas), number)
+    deltas, data = plain_body(header, body)
+    return loops.scanning.keyed(bytes(data), deltas)
 
 
 _DELTAS_TAG = 0x12
@@ -219,30 +197,12 @@ def _deltas_of(header: BatchHeader, data: bytes) -> tuple[Sequence[int], int]:
         return range(header.record_count), 0
     if not data:
         return (), 0
-    try:
-        _, at = cut_field(data, 0, len(data), _DELTAS_TAG)
-    except (Unusual, IndexError) as error:
-        raise InvalidBatch(
-            "a sparse body must begin with the offset deltas of its records"
-        ) from error
+    at = end_of_field(data, 0, _DELTAS_TAG)
+    if at is None:
+        raise InvalidBatch("a sparse body must begin with the offset deltas of its records")
     deltas = list(parse_body(data[:at]).offset_deltas)
     if any(map(ge, deltas, islice(deltas, 1, None))):
         raise InvalidBatch("the offset deltas of a sparse body must increase")
     if deltas and deltas[-1] >= header.record_count:
         raise InvalidBatch(f"offset delta {deltas[-1]} in a batch of {header.record_count} offsets")
     return deltas, at
-
-
-def _keyed_rest(
-    data: bytes, deltas: Sequence[int], number: int
-) -> Iterator[tuple[int, bytes | None, bool, bytes]]:
-    """The results of ``iterate_keyed`` from record ``number`` on. Data between records is
-    dropped."""
-    records = parse_plain(data, len(deltas) - number).records
-    for delta, record in zip(deltas[number:], records, strict=True):
-        yield delta, *_key_of(record), _field(b"\x0a", record.SerializeToString())
-
-
-def _key_of(record: "RecordMessage") -> tuple[bytes | None, bool]:
-    """A record's key, and whether it is a tombstone."""
-    return record.key if record.HasField("key") else None, not record.HasField("value")

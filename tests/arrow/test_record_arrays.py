@@ -4,8 +4,7 @@ import numpy as np
 import pytest
 
 from quorumlog import InvalidBatch
-from quorumlog.arrow.record_arrays import decode
-from quorumlog.arrow.record_bounds import Messages, find_records
+from quorumlog.arrow.record_arrays import decode_bodies
 from quorumlog.log._pb.record_pb2 import Header, Record, RecordBatch
 
 APPEND_TIME_MS = 7
@@ -16,8 +15,9 @@ FIRST_MS, LAST_MS = -62_135_596_800_000, 253_402_300_799_999
 def check(records):
     """Protobuf encodes ``records`` as two bodies, and the decoder must return their fields."""
     body = RecordBatch(records=records).SerializeToString()
-    found = find_records([body, body], [len(records)] * 2)
-    arrays = decode(found, np.full(2 * len(records), APPEND_TIME_MS))
+    arrays = decode_bodies(
+        [body, body], [len(records)] * 2, np.full(2 * len(records), APPEND_TIME_MS)
+    )
     for array in (arrays.keys, arrays.headers, arrays.values):
         array.validate(full=True)
 
@@ -42,7 +42,7 @@ def test_times_of_each_length_are_exact():
         check([record])
 
 
-@pytest.mark.parametrize("byte", [b"\x0a", b"\xff"], ids=["split by protobuf", "split by numpy"])
+@pytest.mark.parametrize("byte", [b"\x0a", b"\xff"], ids=["like tags", "like sizes"])
 @pytest.mark.parametrize("limit", [2**7, 2**14, pytest.param(2**21, marks=pytest.mark.long)])
 def test_contents_are_whole_where_their_length_gets_another_byte(limit, byte):
     # Below the limit, the length of the header or of the record reaches it first.
@@ -76,5 +76,6 @@ def test_headers_of_kafka_can_be_null_and_repeated():
     ids=["short value", "short time", "long time", "length 2^63-1", "length 2^64-1", "not UTF-8"],
 )
 def test_a_damaged_record_takes_no_bytes_of_the_next_one(record):
+    body = b"\x0a" + bytes([len(record)]) + record + b"\x0a\x03\x12\x01a"
     with pytest.raises(InvalidBatch):
-        decode(Messages.of([record, b"\x12\x01a"]), np.zeros(2, np.int64))
+        decode_bodies([body], [2], np.zeros(2, np.int64))

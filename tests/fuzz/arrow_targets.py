@@ -8,8 +8,7 @@ import pyarrow as pa
 
 from fuzz.target import Target, expect
 from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
-from quorumlog.arrow.record_arrays import decode
-from quorumlog.arrow.record_bounds import find_records
+from quorumlog.arrow.record_arrays import decode_bodies
 from quorumlog.errors import InvalidArgument, InvalidBatch
 from quorumlog.log.format.messages import parse_body
 from quorumlog.log.format.records import encode_body
@@ -41,7 +40,7 @@ _TYPED: Final = (
 
 def _check_records(data: bytes) -> None:
     count = len(_RECORDS)
-    times, *arrays = decode(find_records([data], [count]), np.full(count, 7))
+    times, *arrays = decode_bodies([data], [count], np.full(count, 7))
     rows = zip(times, *(each.to_pylist() for each in arrays), strict=True)
     for row, record in zip(rows, parse_body(data).records, strict=True):
         expected = (

@@ -23,6 +23,7 @@ SUBJECTS: Final = (
     "key_index",
     "loads",
     "runs",
+    "scanning",
     "to_kafka",
 )
 
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from quorumlog.log.format.loops.plain import key_index as key_index
     from quorumlog.log.format.loops.plain import loads as loads
     from quorumlog.log.format.loops.plain import runs as runs
+    from quorumlog.log.format.loops.plain import scanning as scanning
     from quorumlog.log.format.loops.plain import to_kafka as to_kafka
 else:
 

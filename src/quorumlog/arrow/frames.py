@@ -7,7 +7,7 @@ rows. The records pass through these stages::
     parts of pages ──> _Chunk ──> rows, with the values as bytes ──> the caller
                                    └─ for JSON: _JsonStage ──> rows with fields ──> the caller
 
-A *chunk* collects about ``CHUNK_BYTES`` of records, so that numpy decodes many of them in one
+A *chunk* collects about ``CHUNK_BYTES`` of records, so that many of them are decoded in one
 call. For JSON, a chunk is divided into *pieces* whose columns are small enough. The *sample* is
 the first ``SAMPLE_BYTES`` of the read, from which the names and types of the fields are learned.
 A later value that does not fit them raises ``UndecodableValue``.
@@ -27,8 +27,7 @@ import pyarrow as pa
 
 from quorumlog.arrow.json_columns import FIRST_ROWS, JsonColumns, MisfitRow
 from quorumlog.arrow.one_pass import OnePassReader
-from quorumlog.arrow.record_arrays import HEADERS, array_of, decode
-from quorumlog.arrow.record_bounds import Messages, Numbers, find_records
+from quorumlog.arrow.record_arrays import HEADERS, Numbers, RecordArrays, array_of, decode_bodies
 from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.log.format.page import Page
 from quorumlog.log.format.records import plain_body
@@ -90,7 +89,7 @@ class _Chunk:
     """The records of several parts, which are decoded together.
 
     It keeps the fields of batches, and numpy expands them to records. ``Page.joined`` would create
-    Python objects for each record, which takes about as long as decoding it here.
+    Python objects for each record, which takes longer than decoding it here.
     """
 
     def __init__(self) -> None:
@@ -154,18 +153,12 @@ class _Chunk:
 
     def decode(self, schema: pa.Schema) -> pa.RecordBatch:
         """The rows of all wanted records. Call this once: it releases the bodies."""
-        records, offsets, times_ms = self._take_records()
+        arrays, offsets, times_ms = self._take_records()
         bounds = np.array([*(span.first for span in self._spans), self._record_count], np.int64)
         counts = bounds[1:] - bounds[:-1]
         spans = np.arange(len(counts)).repeat(counts)
         starts = np.array([span.start for span in self._spans], np.int64).repeat(counts)
         ends = np.array([span.end for span in self._spans], np.int64).repeat(counts)
-        is_wanted = (starts <= offsets) & (offsets < ends)
-        if not is_wanted.all():
-            records = Messages(records.data, records.starts[is_wanted], records.ends[is_wanted])
-            offsets, times_ms, spans = offsets[is_wanted], times_ms[is_wanted], spans[is_wanted]
-        self._span_of_row = spans
-        arrays = decode(records, times_ms)
         columns = []
         if "topic" in schema.names:
             columns.append(pa.array([span.topic for span in self._spans], pa.string()).take(spans))
@@ -180,11 +173,13 @@ class _Chunk:
             arrays.headers,
             arrays.values,
         ]
-        return pa.RecordBatch.from_arrays(columns, schema=schema)
+        rows = pa.RecordBatch.from_arrays(columns, schema=schema)
+        wanted = np.flatnonzero((starts <= offsets) & (offsets < ends))
+        self._span_of_row = spans[wanted]
+        return rows if len(wanted) == len(rows) else rows.take(array_of(wanted, pa.int64()))
 
-    def _take_records(self) -> tuple[Messages, Numbers, Numbers]:
-        """Return the bounds, offsets and append times of all records, and release the batches."""
-        records = find_records(self._bodies, self._counts)
+    def _take_records(self) -> tuple[RecordArrays, Numbers, Numbers]:
+        """Return the fields, offsets and append times of all records, and release the batches."""
         counts = np.array(self._counts, np.int64)
         firsts = counts.cumsum() - counts
         offsets = np.array(self._base_offsets, np.int64).repeat(counts)
@@ -192,9 +187,10 @@ class _Chunk:
         for first, sparse in self._sparse.items():
             deltas[first : first + len(sparse)] = sparse
         times_ms = np.array(self._times_ms, np.int64).repeat(counts)
+        arrays = decode_bodies(self._bodies, self._counts, times_ms)
         self._bodies, self._counts, self._base_offsets, self._times_ms = [], [], [], []
         self._sparse = {}
-        return records, offsets + deltas, times_ms
+        return arrays, offsets + deltas, times_ms
 
     def error(self, rows: pa.RecordBatch, misfit: MisfitRow) -> UndecodableValue:
         """The error for one of the ``rows`` that :meth:`decode` has returned."""

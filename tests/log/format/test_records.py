@@ -420,3 +420,10 @@ def test_bytes_of_other_types_are_stored_as_bytes() -> None:
         ):
             with pytest.raises(InvalidArgument, match="bytes"):
                 encode_record(data)
+
+
+def test_compaction_encodes_records_again_only_after_a_field_that_is_no_record() -> None:
+    backwards, usual = b"\x0a\x06\x12\x01v\x0a\x01k", b"\x0a\x06\x0a\x01k\x12\x01v"
+    for between in (b"\x78\x01", b"\x1a\x01\x00"):
+        body = backwards + between + backwards
+        assert [each[3] for each in iterate_keyed(header_of(body, 2), body)] == [backwards, usual]
