@@ -23,8 +23,10 @@ from quorumlog.errors import (
     RecordIdReused,
 )
 from quorumlog.eventstore import EventStore
+from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.loops import key_index
 from quorumlog.log.format.records import check_records, encode_body, encode_record, encode_versions
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 from quorumlog.log.key_index.store import (
@@ -773,3 +775,9 @@ def test_the_released_open_reader_takes_a_key() -> None:
         while records := reader.read(wait=False):
             offsets += [record.offset for record in records]
         assert offsets == [1, 51, 101]
+
+
+def test_a_keyed_record_without_its_offset_delta_is_an_invalid_batch():
+    body = RecordBatch(records=[{"key": b"a"}, {"key": b"b"}], offset_deltas=[3])
+    with pytest.raises(InvalidBatch, match="only 1 offset deltas"):
+        key_index.keyed_records(body.SerializeToString())

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.indexed import (
     ID,
     KEY,
@@ -62,6 +63,8 @@ def keyed_records(body: Buffer) -> tuple[list[KeyedRecord], tuple[int, ...]]:
                 label = label_of(name, header.value)
                 if label and label not in labels:
                     labels += (label,)
+        if 0 < len(deltas) <= number:
+            raise InvalidBatch(f"the body has only {len(deltas)} offset deltas for its records")
         delta = deltas[number] if deltas else number
         is_tombstone = not record.HasField("value")
         found.append(KeyedRecord(delta, record.key, is_tombstone, record_id, labels))
