@@ -283,10 +283,6 @@ cdef class Writer:
         """It is valid only until the next write."""
         return Reader(self.data, 0, self.size)
 
-    cdef inline int put_native(self, int64_t number) except -1:
-        """Eight bytes in the order of this machine."""
-        return self.put(Reader(<const uint8_t*> &number, 0, sizeof(number)))
-
     cdef inline bytes result(self):
         return PyBytes_FromStringAndSize(<const char*> self.data, self.size)
 

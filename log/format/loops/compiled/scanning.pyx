@@ -202,8 +202,8 @@ cdef class ContentsWriter:
 
     cdef inline int add(self, Reader content, bint is_present) except -1:
         if not is_present:
-            return self.sizes.put_native(self.missing)
-        self.sizes.put_native(size_of(content))
+            return put_native(self.sizes, self.missing, 8)
+        put_native(self.sizes, size_of(content), 8)
         return self.joined.put(content)
 
     cdef object result(self):
@@ -233,11 +233,11 @@ cdef class ColumnsWriter:
             self.values.add(fields.value, fields.has_value)
             if fields.header_count > MAX_COMPARED_HEADERS:
                 raise Unusual
-            self.header_counts.put_native(fields.header_count)
+            put_native(self.header_counts, fields.header_count, 8)
             self.add_headers(fields.headers)
             self.has_times.put_byte(fields.has_time)
             if fields.has_time:
-                self.times_ms.put_native(fields.time_ms)
+                put_native(self.times_ms, fields.time_ms, 8)
             count += 1
         return count
 
