@@ -10,15 +10,15 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from quorumlog.errors import ConfigError
-from quorumlog.handlers.activity import Activity
+from quorumlog.handlers.activity import Activity, current_activity
 from quorumlog.handlers.lots import Lot, Run, part_of
 from quorumlog.handlers.options import HANDLER, RecordOptions
-from quorumlog.handlers.outputs import HandlerOutputs
+from quorumlog.handlers.outputs import HandlerOutputs, current_outputs
 from quorumlog.handlers.source import Source
 from quorumlog.runtime import affinity, callables
 from quorumlog.tracing import hooks
 
-_SLICE_S: Final = 0.005
+SLICE_S: Final = 0.005
 
 
 class StopEvent(Protocol):
@@ -29,9 +29,11 @@ class Call:
     """Records on their way through the handler.
 
     Attributes:
+        lot: keeps the lanes of the records, until the backlog gets it back.
         runs: the places of the records in the window.
         inputs: the arguments for the handler: the records, or one list of them.
         error: what the handler has raised for the first input that is not handled.
+        has_handler: it counts towards the concurrency.
         is_refused: ``error`` says that the handler cannot run at all.
         committed_count: the records that a transaction of the handler has finished.
         finished_count: those that have left the window, perhaps before the call has ended.
@@ -45,22 +47,25 @@ class Call:
         self, lot: Lot, source: Source, options: RecordOptions, stop: StopEvent | None
     ) -> None:
         """Take the first records of ``lot``."""
-        self.records = records = _records_of(lot, source)
+        self.lot = lot
+        self.records, self.error = _records_of(lot, source)
+        records = self.records
         self.runs = lot.runs if len(records) == lot.size else part_of(lot.runs, 0, len(records))
         self.inputs = records if options.batch_size is None else [list(records)]
         self.input_size = len(records) // len(self.inputs)
         self.outputs = HandlerOutputs()
         self.activity = Activity()
-        self.error: BaseException | None = None
+        self.has_handler = True
         self.has_begun = self.is_refused = self.has_lost_strays = self.is_cut_off = False
         self.handled_limit = len(records)
         self.committed_count = self.finished_count = 0
-        self.duration_s = 0.0
+        self.duration_s = self._called_s = 0.0
         self.void_from: dict[Hashable, float] = {}
         self._source = source
+        self._strays = source.client.strays
         self._stop = stop
         self.began_s = source.now_s()
-        self._until_s = self.began_s + _SLICE_S
+        self._until_s = self.began_s + SLICE_S
 
     @property
     def handled_count(self) -> int:
@@ -96,6 +101,38 @@ class Call:
         keys = map(self._source.key_of, self.records)
         return [run._replace(keys=dict(zip(run.offsets, keys, strict=False))) for run in self.runs]
 
+    def has_succeeded(self) -> bool:
+        """After its end: whether its whole lot is handled, and its lanes may go on at once."""
+        watch = self.outputs.watch
+        if self.error is not None or self.void_from or (watch is not None and watch.failures):
+            return False
+        return self.handled_count == self.lot.size
+
+    def begin(self, now_s: float) -> None:
+        """From now on its handler counts as running, unless its record is undecodable."""
+        self._called_s = now_s
+        if self.error is None:
+            self.has_begun = self.activity.is_open = True
+            self.watch_strays()
+
+    def make_current(self) -> None:
+        """What is produced or passed to a thread in the present context belongs to this call."""
+        current_outputs.set(self.outputs)
+        current_activity.set(self.activity)
+
+    def end(self, now_s: float) -> None:
+        self.activity.is_open = self.outputs.is_open = False
+        self.duration_s = now_s - self._called_s
+        self.end_watch()
+
+    def watch_strays(self) -> None:
+        if self._strays is not None:
+            self.outputs.watch = self._strays.begin()
+
+    def end_watch(self) -> None:
+        if self._strays is not None and self.outputs.watch is not None:
+            self._strays.end(self.outputs.watch)
+
     def end_slice(self) -> None:
         """Begin no further input."""
         self._until_s = -inf
@@ -124,6 +161,10 @@ class Call:
             self.error = error
         if affinity.forks() != forks:
             affinity.exit_child(self.error)
+
+    def run_as_current(self, handler: Callable[[Any], object]) -> None:
+        self.make_current()
+        self.run(handler)
 
     async def run_async(self, handler: Callable[[Any], Awaitable[object]]) -> None:
         """As :meth:`run`, for a coroutine function."""
@@ -163,8 +204,8 @@ class Call:
             raise
 
 
-def _records_of(lot: Lot, source: Source) -> list[Any]:
-    """Those of its next call. An undecodable record gets a call of its own."""
+def _records_of(lot: Lot, source: Source) -> tuple[list[Any], BaseException | None]:
+    """Those of its next call. An undecodable record gets a call of its own, with its error."""
     records: list[Any] = []
     for run in part_of(lot.runs, 0, lot.call_size) if lot.pieces else lot.runs:
         window = source.window.partitions[run.partition]
@@ -174,7 +215,7 @@ def _records_of(lot: Lot, source: Source) -> list[Any]:
             records += map(window.unfinished.__getitem__, run.offsets)
             continue
         for record in map(window.record, run.offsets):
-            if source.decoding_error(record) is not None:
-                return records or [record]
+            if (error := source.decoding_error(record)) is not None:
+                return (records, None) if records else ([record], error)
             records.append(record)
-    return records
+    return records, None

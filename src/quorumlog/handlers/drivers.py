@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final
@@ -18,7 +18,7 @@ from quorumlog.handlers.options import (
     check_for_threads,
     check_signature,
 )
-from quorumlog.handlers.runner import RecordRunner
+from quorumlog.handlers.runner import InThreads, RecordRunner
 from quorumlog.handlers.source import Source
 from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.handlers.timeouts import limited
@@ -46,13 +46,12 @@ async def work_in_tasks(
     with awaiting(handler) as awaited, WatchedExecutors.of_running_loop():
         if options.timeout_s is not None or not callables.is_async(handler):
             handler = limited(awaited, options.timeout_s)
-        invoke = partial(Call.run_async, handler=handler)
-        runner = RecordRunner(source, invoke, options, stop, can_cancel=True)
+        runner = RecordRunner(source, options, stop, can_cancel=True)
         source.attach(runner, call_back)
         stopping = start_task((stop or asyncio.Event()).wait())
         stopping.add_done_callback(lambda _: runner.end())
         try:
-            error = await runner.run()
+            error = await runner.run(partial(Call.run_async, handler=handler))
         finally:
             stopping.cancel()
     if error is not None:
@@ -155,11 +154,10 @@ class _ThreadWork:
         self.caller = _CallingThread()
         # Other kinds of events could block the event loop.
         plain_stop = stop if type(stop) is threading.Event else None
-        self.runner = RecordRunner(source, self._invoke, options, plain_stop, can_cancel=False)
+        self.runner = RecordRunner(source, options, plain_stop, can_cancel=False)
         self._source = source
         self._handler = handler
         self._concurrency = options.concurrency
-        self._threads: _CallingThread | HandlerThreads = self.caller
         self._task: asyncio.Task[BaseException | None] | None = None
 
     @property
@@ -188,17 +186,18 @@ class _ThreadWork:
             self._task.cancel()
 
     async def _run(self) -> BaseException | None:
-        with ExitStack() as stack:
-            if self._concurrency > 1:
-                self._threads = stack.enter_context(closing(HandlerThreads(self._concurrency)))
+        if self._concurrency == 1:
             self._source.attach(self.runner, self._call_back)
-            error = await self.runner.run()
-            if error is not None and isinstance(self._threads, HandlerThreads):
-                self._threads.abandon()
+            return await self.runner.run(self._invoke)
+        with closing(HandlerThreads(self._concurrency)) as threads:
+            self._source.attach(self.runner, self._call_back)
+            error = await self.runner.run(InThreads(threads, self._handler))
+            if error is not None:
+                threads.abandon()
             return error
 
     def _invoke(self, call: Call) -> Awaitable[object]:
-        return self._threads.call(copy_context(), call.run, self._handler)
+        return self.caller.call(copy_context(), call.run, self._handler)
 
     def _call_back(self, function: Callable[[], object]) -> Awaitable[None]:
         return self.caller.call(copy_context(), _run_callback, function)

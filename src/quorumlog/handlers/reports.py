@@ -35,6 +35,12 @@ class Reports:
             count = call.begun_count // call.input_size
             self._durations.observe(call.duration_s / count, count)
 
+    def succeeded(self, durations_s: list[float]) -> None:
+        """For calls of one input each."""
+        if self._durations is not None:
+            for duration_s in durations_s:
+                self._durations.observe(duration_s)
+
     def failed(
         self, call: Call, index: int, error: BaseException, blame: Blame = Blame.FAILED
     ) -> None:

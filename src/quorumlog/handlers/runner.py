@@ -1,8 +1,11 @@
 """The loop behind the ``work`` of consumers and subscriptions (docs/design/handlers.md).
 
-One task fills the backlog, one commits at intervals, and each call has a task. A record
-is *finished* when its handler has returned and its outputs are acknowledged, or when it is stored
-as a dead letter. Its lane goes on as soon as the handler returns, unless it has to wait for strays.
+One task fills the backlog, one commits at intervals, and each call has a task. A call in a handler
+thread gets its task only afterwards, and only if something is left to do. A record is *finished*
+when its handler has returned and its outputs are acknowledged, or when it is stored as a dead
+letter. Its lane goes on as soon as the handler returns, unless it has to wait for strays.
+
+Handler threads use the backlog and the calls too: ``dispatcher.py`` has the rule for that.
 
 A stop, a failure and a rebalance all give partitions up through :meth:`RecordRunner.release`.
 """
@@ -12,8 +15,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
 from contextlib import suppress
 from contextvars import copy_context
 from enum import Enum, auto
+from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import (
     AssignmentLost,
@@ -22,11 +26,10 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.handlers import failures
-from quorumlog.handlers.activity import Activity, current_activity
-from quorumlog.handlers.backlog import Backlog
+from quorumlog.handlers.activity import Activity
 from quorumlog.handlers.calls import Call, StopEvent
 from quorumlog.handlers.defaults import LAST_COMMIT_S
-from quorumlog.handlers.gaps import Gaps
+from quorumlog.handlers.dispatcher import Dispatcher, Ended
 from quorumlog.handlers.lots import Lot
 from quorumlog.handlers.options import RecordOptions
 from quorumlog.handlers.outputs import current_outputs
@@ -34,6 +37,7 @@ from quorumlog.handlers.policy import Blame, FailurePolicy
 from quorumlog.handlers.read_ahead import ReadAhead
 from quorumlog.handlers.reports import Reports
 from quorumlog.handlers.source import Read, Source
+from quorumlog.handlers.threads import HandlerThreads
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import start_task
 
@@ -57,60 +61,62 @@ class _Step(Enum):
     END = auto()
 
 
+Invoke = Callable[[Call], Awaitable[object]]
+"""Runs a call for the task that awaits it."""
+
+
+class InThreads(NamedTuple):
+    """A plain function whose calls run in a pool, without tasks."""
+
+    threads: HandlerThreads
+    handler: Callable[[Any], object]
+
+
 class RecordRunner:
     """One call of ``work``. Handlers get the context variables with which it was created."""
 
     def __init__(
-        self,
-        source: Source,
-        invoke: Callable[[Call], Awaitable[object]],
-        options: RecordOptions,
-        stop: StopEvent | None,
-        *,
-        can_cancel: bool,
+        self, source: Source, options: RecordOptions, stop: StopEvent | None, *, can_cancel: bool
     ) -> None:
-        """``invoke`` runs a call. ``can_cancel``: its cancellation ends the handler."""
+        """``can_cancel``: the cancellation of a call's task ends its handler."""
         self._source = source
         self._id = object()
         self._now_s = source.now_s
         """The clock of the event loop, once it runs."""
-        self._invoke = invoke
         self._options = options
-        self._stop = stop
         self._can_cancel = can_cancel
         self._context = copy_context()
         self._strays = source.client.strays
         self._goes_on = options.max_attempts > 1 or source.has_dead_letters
         self._policy = FailurePolicy(options, source.rng, source.client.has_outage, self._goes_on)
         self._reports = Reports(source, options)
-        self._gaps = Gaps(source, options)
-        self._backlog = Backlog(options, self._gaps.max_passed)
-        self._read_ahead = ReadAhead(source, self._backlog, options)
-        self._free_handlers = options.concurrency
+        self._dispatcher = Dispatcher(source, options, stop, self._begin, self._collect)
+        self._gaps, self._calls = self._dispatcher.gaps, self._dispatcher.calls
+        self._read_ahead = ReadAhead(source, self._dispatcher.backlog, options)
         self._readers: set[asyncio.Task[None]] = set()
         """The tasks that a stop cancels at once."""
-        self._calls: dict[Call, asyncio.Task[None]] = {}
-        """Each stays until its outputs and its dead letter are stored."""
         self._releasing: dict[Hashable, float] = {}
         """The partitions that are being given up, each with the offset after its gaps."""
-        self._slice_records = 1
         self._is_at_end = False
         self._timer: asyncio.TimerHandle | None = None
         self._error: BaseException | None = None
         self._ending = asyncio.Event()
         self._waiters: set[asyncio.Event] = set()
 
-    async def run(self) -> BaseException | None:
+    async def run(self, invoke: Invoke | InThreads) -> BaseException | None:
         """Work until a stop, a failure or the end, and commit. A cancellation has no grace period.
 
         Returns the error that has ended the work, for the caller to raise: SystemExit and
         KeyboardInterrupt would end the event loop here.
         """
         source = self._source
-        self._now_s = asyncio.get_running_loop().time
+        self._invoke = invoke
+        self._loop = asyncio.get_running_loop()
+        self._now_s = self._loop.time
         self._reports.begin()
-        for activity, runs in source.left_running.items():
-            self.beside_reading(self._free_after(activity, self._backlog.occupy(runs)))
+        with self._dispatcher as backlog:
+            for activity, runs in source.left_running.items():
+                self.beside_reading(self._free_after(activity, backlog.occupy(runs)))
         self.beside_reading(self._read())
         committing = self._start(self._commit_at_intervals())
         self._reviewing = self._start(self._review_at_intervals())
@@ -125,11 +131,7 @@ class RecordRunner:
             committing.cancel()
             await self.release(self._busy_partitions(), grace_s)
         finally:
-            self.end()
-            self._cut_off(self._busy_partitions())
-            running = [each for each in self._calls if each.activity.is_running]
-            source.left_running |= {call.activity: call.keys() for call in running}
-            tasks = [*self._readers, committing, self._reviewing, *self._calls.values()]
+            tasks = [*self._close_calls(), *self._readers, committing, self._reviewing]
             try:
                 await self._commit_last(tasks)
             finally:
@@ -137,10 +139,23 @@ class RecordRunner:
                 self._reports.end()
         return self._error
 
+    def _close_calls(self) -> list["asyncio.Task[None]"]:
+        """Cut off all calls, and return their tasks. No thread reports after this."""
+        with self._dispatcher:
+            self.end()
+            self._cut_off(self._busy_partitions())
+            self._dispatcher.is_closed = True
+            running = [each for each in self._calls if each.activity.is_running]
+            self._source.left_running |= {call.activity: call.keys() for call in running}
+            for call in [each for each, task in self._calls.items() if task is None]:
+                self._remove(call)
+            return [task for task in self._calls.values() if task is not None]
+
     async def _free_after(self, activity: Activity, lot: Lot) -> None:
         await activity.wait()
         del self._source.left_running[activity]
-        self._backlog.advance(lot, lot.size, is_success=False)
+        with self._dispatcher as backlog:
+            backlog.advance(lot, lot.size, is_success=False)
         self._dispatch()
 
     async def _wait_for_calling_thread(self) -> float:
@@ -148,7 +163,8 @@ class RecordRunner:
         repeat its record. Returns what is left of the grace period."""
 
         def has_returned() -> bool:
-            return not any(call.outputs.is_open for call in self._calls)
+            with self._dispatcher:
+                return not any(call.outputs.is_open for call in self._calls)
 
         if self._can_cancel or self._options.concurrency > 1 or has_returned():
             return self._options.grace_s
@@ -172,12 +188,14 @@ class RecordRunner:
         filled_at_s = self._now_s() + filling_s
 
         def have_calls_ended() -> bool:
-            return not any(self._has_records(call, chosen) for call in self._calls)
+            with self._dispatcher:
+                return not any(self._has_records(call, chosen) for call in self._calls)
 
         def is_drained() -> bool:
-            return have_calls_ended() and (
-                self._source.is_lost or not self._backlog.can_begin(chosen, filled_at_s)
-            )
+            with self._dispatcher as backlog:
+                return have_calls_ended() and (
+                    self._source.is_lost or not backlog.can_begin(chosen, filled_at_s)
+                )
 
         self._keep_only_gaps(partitions)
         self._dispatch()
@@ -189,29 +207,34 @@ class RecordRunner:
         self._cut_off(partitions)
 
     def set_paused(self, partitions: Collection[Hashable], is_paused: bool) -> None:
-        self._end_slices()
-        self._backlog.set_paused(partitions, is_paused)
+        with self._dispatcher as backlog:
+            self._end_slices()
+            backlog.set_paused(partitions, is_paused)
         self._dispatch()
 
     def note_seek(self, partition: Hashable, offset: int) -> None:
         """The source continues at ``offset``. Below that, the records that have begun and their
         gaps stay, because a loop would have handled them before it came to seek."""
-        self._end_slices()
-        end = min(offset, self._gaps.begun_ends([partition], self._calls)[partition])
-        for call in self._calls:
-            call.void_from[partition] = min(end, call.void_from.get(partition, inf))
-        self._backlog.discard({partition: end})
-        self._source.window.truncate(partition, end)
+        with self._dispatcher as backlog:
+            self._end_slices()
+            end = min(offset, self._gaps.begun_ends([partition], self._calls)[partition])
+            for call in self._calls:
+                call.void_from[partition] = min(end, call.void_from.get(partition, inf))
+            backlog.discard({partition: end})
+            self._source.window.truncate(partition, end)
         self._dispatch()
 
     def hurry(self, partition: Hashable, offset: int) -> None:
         """End the delay of a record that waits for its retry."""
-        self._backlog.hurry(partition, offset)
+        with self._dispatcher as backlog:
+            backlog.hurry(partition, offset)
         self._dispatch()
 
     def slow_calls(self, min_s: float) -> Iterator[tuple[Hashable, int, float]]:
         """The partition, first offset and duration of each handler that has run for ``min_s``."""
-        for call in self._calls:
+        with self._dispatcher:
+            calls = list(self._calls)
+        for call in calls:
             running_s, index = self._source.now_s() - call.began_s, call.handled_count
             if running_s >= min_s and call.activity.is_running:
                 for partition, offsets, _ in call.in_window(index, index + 1):
@@ -231,22 +254,23 @@ class RecordRunner:
             AssignmentLost: the input, or an earlier one, will be delivered again.
         """
         outputs = current_outputs.get()
-        call = next((each for each in self._calls if each.outputs is outputs), None)
-        if self._options.concurrency > 1 or outputs is None:
-            error = InvalidArgument(
-                "during `work`, a transaction must be in the handler, with concurrency=1: it "
-                "commits all earlier records too"
-            )
-            for each in self._calls:  # a thread pool of the program does not tell its call
-                each.is_refused = True
-            self._refuse_transaction(call)
-            self.end(error)
-            raise error
+        with self._dispatcher:
+            call = next((each for each in self._calls if each.outputs is outputs), None)
+            if self._options.concurrency > 1 or outputs is None:
+                error = InvalidArgument(
+                    "during `work`, a transaction must be in the handler, with concurrency=1: it "
+                    "commits all earlier records too"
+                )
+                for each in self._calls:  # a thread pool of the program does not tell its call
+                    each.is_refused = True
+                self._refuse_transaction(call)
+                self.end(error)
+                raise error
         if call is not None:
-            await self._until(lambda: len(self._calls) <= 1, None)
+            await self._until(self._is_one_call_left, None)
             await self._wait_for_outputs(call)
             await self._wait_for_strays(call)
-            self._watch_strays(call)
+            call.watch_strays()
         has_failed = self._error is not None or self._source.is_lost
         if call is None or call.is_cut_off or call.has_lost_strays or has_failed:
             self._refuse_transaction(call)
@@ -281,40 +305,45 @@ class RecordRunner:
 
     def add(self, reads: Iterator[Read]) -> None:
         source, now_s = self._source, self._now_s()
-        for partition, chunk, records in reads:
-            source.window.add(partition, chunk, records)
-            if not (self._ending.is_set() or partition in self._releasing):
-                self._backlog.add(partition, chunk.offsets, map(source.key_of, records), now_s)
-            self._read_ahead.note_read(partition)
+        with self._dispatcher as backlog:
+            for partition, chunk, records in reads:
+                source.window.add(partition, chunk, records)
+                if not (self._ending.is_set() or partition in self._releasing):
+                    backlog.add(partition, chunk.offsets, map(source.key_of, records), now_s)
+                self._read_ahead.note_read(partition)
         self._dispatch()
 
     async def _review_at_intervals(self) -> None:
         while True:
             await asyncio.sleep(_REVIEW_S)
             self._dispatch()  # a lease that was in doubt may be valid again
-            self._backlog.forget_idle()
-            self._source.window.free_memory()
-            self._read_ahead.find_stalled()
+            with self._dispatcher as backlog:
+                backlog.forget_idle()
+                self._source.window.free_memory()
+                self._read_ahead.find_stalled()
 
     def _has_room(self) -> bool:
         return self._read_ahead.has_room
 
     def _is_idle(self) -> bool:
-        return not (self._calls or self._source.window.partitions)
+        with self._dispatcher:
+            return not (self._calls or self._source.window.partitions)
 
-    def _is_stopped(self) -> bool:
-        return self._source.cursor.is_stopped or (self._stop is not None and self._stop.is_set())
+    def _is_one_call_left(self) -> bool:
+        with self._dispatcher:
+            return len(self._calls) <= 1
 
     def _is_ending(self) -> bool:
-        if self._is_stopped():
+        if self._dispatcher.is_stopped():
             self.end()
         return self._ending.is_set()
 
     async def _commit_at_intervals(self) -> None:
         while True:
             await asyncio.sleep(self._source.commit_interval_s)
-            for call in self._calls:
-                self._finish_handled(call)
+            with self._dispatcher:
+                for call in self._calls:
+                    self._finish_handled(call)
             await self._source.commit(is_last=False)
 
     async def _commit_last(self, tasks: list["asyncio.Task[None]"]) -> None:
@@ -335,7 +364,7 @@ class RecordRunner:
 
     def _has_time(self) -> bool:
         """Whether the work has reached its end, so that no shutdown waits for it."""
-        return self._is_at_end and not self._is_stopped()
+        return self._is_at_end and not self._dispatcher.is_stopped()
 
     # -- calls ---------------------------------------------------------------------------------
 
@@ -345,64 +374,55 @@ class RecordRunner:
             self._timer.cancel()
             self._timer = None
         try:
-            next_s = self._begin_calls()
+            with self._dispatcher as backlog:
+                can_grow = not (self._is_ending() or self._is_at_end or self._releasing)
+                next_s = self._dispatcher.dispatch(self._now_s(), can_grow=can_grow)
+                while backlog.changed:
+                    self._read_ahead.review(backlog.changed.pop())
         except Exception as error:  # of a codec. In a timer, nobody would see it
             return self.end(error)
         if next_s < inf:
-            self._timer = asyncio.get_running_loop().call_at(next_s, self._dispatch)
-        while self._backlog.changed:
-            self._read_ahead.review(self._backlog.changed.pop())
+            self._timer = self._loop.call_at(next_s, self._dispatch)
 
-    def _begin_calls(self) -> float:
-        """Returns when to try again."""
-        options, now_s = self._options, self._now_s()
-        can_grow = not (self._is_ending() or self._is_at_end or self._releasing)
-        if self._source.is_lost:
-            return inf
-        if self._strays is not None and self._strays.is_paused:
-            return now_s + _CHECK_S
-        wait_s = options.batch_wait_s if can_grow and options.batch_size else 0.0
-        while self._free_handlers:
-            lot = self._backlog.take(options.batch_size or self._slice_records, wait_s, now_s)
-            if not isinstance(lot, Lot):
-                return lot
-            call = Call(lot, self._source, options, self._stop)
-            self._free_handlers -= 1
-            self._calls[call] = self._start(self._serve(lot, call), call)
-        return inf
+    def _begin(self, call: Call, now_s: float) -> None:
+        """For ``InThreads``, a handler thread may call this."""
+        if isinstance(self._invoke, InThreads):
+            call.begin(now_s)
+            self._invoke.threads.submit(partial(self._serve_in_thread, call, self._invoke.handler))
+        else:
+            self._calls[call] = self._start(self._serve(call, self._invoke), call)
 
-    async def _serve(self, lot: Lot, call: Call) -> None:
-        began_s = self._now_s()
-        current_outputs.set(call.outputs)
-        call.error = self._source.decoding_error(call.records[0])
-        if call.error is None:
-            call.has_begun = True
-            self._watch_strays(call)
-            current_activity.set(call.activity)
-            call.activity.is_open = True
+    async def _serve(self, call: Call, invoke: Invoke) -> None:
+        call.make_current()
+        call.begin(self._now_s())
+        if call.has_begun:
             try:
-                await self._invoke(call)
+                await invoke(call)
             finally:
                 call.activity.is_open = False
-        call.outputs.is_open = False
-        call.duration_s = self._now_s() - began_s
-        is_failed_retry = call.error is not None and lot.due_s > -inf
-        self._backlog.note_call(call.duration_s, is_failed_retry=is_failed_retry)
-        self._gaps.note_call(call.duration_s)
+        call.end(self._now_s())
+        with self._dispatcher:
+            self._dispatcher.note_end(call)
         self._reports.called(call)
-        self._end_watch(call)
+        await self._settle(call)
+
+    async def _settle(self, call: Call) -> None:
+        """After the end of a call: free its lanes and its handler, and wait for its outputs."""
+        lot, dispatcher = call.lot, self._dispatcher
         has_outputs = not call.outputs.is_empty
         may_go_on = not has_outputs or await self._note_outputs(call)
         call.outputs.watch = None
         count = call.handled_count
-        if self._options.concurrency == 1:
-            self._slice_records = 2 * count + 1
-        if count:
-            self._backlog.advance(lot, count, is_success=True)
+        with dispatcher as backlog:
+            if self._options.concurrency == 1:
+                dispatcher.slice_records = 2 * count + 1
+            if count:
+                backlog.advance(lot, count, is_success=True)
         if (lot.size or call.error is not None) and may_go_on:
             await self._settle_rest(lot, call)
-        self._free_handlers += 1
-        self._dispatch()
+        with dispatcher:
+            dispatcher.free_handler(call)
+            self._dispatch()
         if has_outputs:
             await self._wait_for_outputs(call)
 
@@ -412,28 +432,23 @@ class RecordRunner:
         self._notify()
         if call.handled_count > call.committed_count and not await self._wait_for_strays(call):
             return False
+        self._mark_unconfirmed(call)
+        return True
+
+    def _mark_unconfirmed(self, call: Call) -> None:
         confirmed_count = max(call.outputs.finished_count() * call.input_size, call.committed_count)
         for run in call.in_window(confirmed_count, call.handled_count):
             self._source.window.mark_unconfirmed(run.partition, run.offsets)
-        return True
 
     async def _wait_for_outputs(self, call: Call) -> None:
         if (loss := await call.outputs.first_loss()) is not None:
             self._give_up(call.input_at(call.outputs.finished_count()), loss)
 
-    def _watch_strays(self, call: Call) -> None:
-        if self._strays is not None:
-            call.outputs.watch = self._strays.begin()
-
-    def _end_watch(self, call: Call) -> None:
-        if self._strays is not None and call.outputs.watch is not None:
-            self._strays.end(call.outputs.watch)
-
     async def _wait_for_strays(self, call: Call) -> bool:
         """The lane waits too, so that a repeated record stays before the later ones of its key.
         Returns False if a loss has ended the work."""
         watch, verdict = call.outputs.watch, None
-        self._end_watch(call)
+        call.end_watch()
         if self._strays is not None and watch is not None and watch.failures:
             index = min(call.committed_count, len(call.records) - 1)
             first = call.records[index : index + 1]
@@ -446,13 +461,56 @@ class RecordRunner:
         call.outputs.watch = None
         return verdict is None or not verdict.is_own
 
+    # -- calls in handler threads --------------------------------------------------------------
+
+    def _serve_in_thread(self, call: Call, handler: Callable[[Any], object]) -> None:
+        try:
+            if call.has_begun:
+                self._context.copy().run(call.run_as_current, handler)
+            if self._dispatcher.end_in_thread(call, self._now_s()):
+                self._tell_loop(self._follow_threads)  # without the lock: it gives up the GIL
+        except BaseException as error:  # not of the handler. Nobody else would see it
+            self._tell_loop(partial(self.end, error))
+
+    def _tell_loop(self, function: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # it is closed
+            self._loop.call_soon_threadsafe(function)
+
+    def _follow_threads(self) -> None:
+        self._dispatch()
+        self._notify()
+
+    def _collect(self, ended: Ended) -> None:
+        """Finish the records that threads have handled, and start tasks for the other calls."""
+        for call in ended.calls:
+            self._reports.called(call)
+            if call.has_handler:
+                self._calls[call] = self._start(self._settle_as_current(call), call)
+                self._loop.call_soon(self._note_judged)  # after the first step of that task
+            else:
+                call.outputs.discard_current()
+                self._mark_unconfirmed(call)
+                self._calls[call] = self._start(self._wait_for_outputs(call), call)
+        self._reports.succeeded(ended.durations_s)
+        for partition, offsets in ended.finished.items():
+            self._source.finish(partition, sorted(offsets))
+            self._read_ahead.review(partition)
+
+    async def _settle_as_current(self, call: Call) -> None:
+        call.make_current()
+        await self._settle(call)
+
+    def _note_judged(self) -> None:
+        with self._dispatcher:
+            self._dispatcher.unjudged_count -= 1
+        self._follow_threads()
+
     # -- failures ------------------------------------------------------------------------------
 
     async def _settle_rest(self, lot: Lot, call: Call) -> None:
         """Give the records that ``call`` has not handled back to the backlog. After an error that
         ends the work they keep their lanes, so that no later record overtakes them."""
-        backlog, handled_count = self._backlog, call.handled_count
-        for run in call.in_window(handled_count, call.begun_count):
+        for run in call.in_window(call.handled_count, call.begun_count):
             self._source.window.mark_spent(run.partition, run.offsets)
         self._notify()
         was_retry = lot.due_s > -inf
@@ -462,19 +520,20 @@ class RecordRunner:
         if call.error is not None or call.is_cut_off:
             await self._wait_for_threads(call)
         failed_count = 0 if step is _Step.CONTINUE else call.input_size
-        rest = lot.remove_after(lot.size if lot.pieces else failed_count)
-        for starts in call.void_from, self._releasing:
-            backlog.trim(rest, starts)
-            backlog.trim(lot, starts)
-        backlog.put_back(rest)
-        for run in call.in_window(0, call.begun_count):
-            backlog.end_turn(run.partition)
-        if step is _Step.SPLIT and lot.call_size > 1:
-            backlog.split(lot)
-        elif lot.size and was_retry:
-            backlog.repeat_in_parts(lot, self._now_s())
-        elif lot.size:
-            backlog.repeat(lot)
+        with self._dispatcher as backlog:
+            rest = lot.remove_after(lot.size if lot.pieces else failed_count)
+            for starts in call.void_from, self._releasing:
+                backlog.trim(rest, starts)
+                backlog.trim(lot, starts)
+            backlog.put_back(rest)
+            for run in call.in_window(0, call.begun_count):
+                backlog.end_turn(run.partition)
+            if step is _Step.SPLIT and lot.call_size > 1:
+                backlog.split(lot)
+            elif lot.size and was_retry:
+                backlog.repeat_in_parts(lot, self._now_s())
+            elif lot.size:
+                backlog.repeat(lot)
 
     async def _wait_for_threads(self, call: Call) -> None:
         """Keep the lanes of ``call`` while its functions run. The end of the work passes that on to
@@ -518,7 +577,8 @@ class RecordRunner:
         now_s = self._now_s()
         lot.postponed_at_s = min(lot.postponed_at_s, now_s) if blame is Blame.NOT_NOW else inf
         delay_s = self._policy.delay_s(judgement, lot.attempts, now_s - lot.postponed_at_s)
-        self._backlog.note_failure(lot, now_s + delay_s)
+        with self._dispatcher as backlog:
+            backlog.note_failure(lot, now_s + delay_s)
         for partition, offsets, _ in call.in_window(index, index + call.input_size):
             source.note_failure(partition, offsets[0], error, lot.attempts, call.input_size)
         self._reports.retried(blame)
@@ -529,7 +589,7 @@ class RecordRunner:
         await self._wait_for_threads(call)
         if self._options.concurrency == 1:
             # The commit of the dead letter can only pass its record if it passes the earlier ones.
-            await self._until(lambda: len(self._calls) <= 1, None)
+            await self._until(self._is_one_call_left, None)
             await self._wait_for_outputs(call)
             self._finish_handled(call)
             if self._error is not None:
@@ -540,8 +600,9 @@ class RecordRunner:
                     break
             except Exception as refusal:
                 return self._give_up(call.current_records, refusal)
-            self._finish(call, index, index + 1)
-            self._backlog.advance(lot, 1, is_success=False)
+            with self._dispatcher as backlog:
+                self._finish(call, index, index + 1)
+                backlog.advance(lot, 1, is_success=False)
             if source.has_dead_letters:
                 self._reports.dead_lettered()
         return _Step.CONTINUE
@@ -562,29 +623,39 @@ class RecordRunner:
             call.finished_count = max(call.finished_count, count)
 
     def _finish(self, call: Call, start: int, stop: int) -> None:
-        for partition, offsets, _ in call.in_window(start, stop):
-            self._source.finish(partition, offsets)
-            self._read_ahead.review(partition)
+        with self._dispatcher:
+            for partition, offsets, _ in call.in_window(start, stop):
+                self._source.finish(partition, offsets)
+                self._read_ahead.review(partition)
+
+    def _remove(self, call: Call) -> None:
+        with self._dispatcher:
+            call.end_watch()
+            self._finish_handled(call)
+            del self._calls[call]
 
     # -- giving partitions up ------------------------------------------------------------------
 
     def _busy_partitions(self) -> list[Hashable]:
         """A transaction or a seek takes records out of the window while their handler runs."""
-        called = {run.partition: None for call in self._calls for run in call.runs}
-        return list(self._source.window.partitions | called)
+        with self._dispatcher:
+            called = {run.partition: None for call in self._calls for run in call.runs}
+            return list(self._source.window.partitions | called)
 
     def _end_slices(self) -> None:
         for call in self._calls:
             call.end_slice()
 
     def _keep_only_gaps(self, partitions: Collection[Hashable]) -> None:
-        self._end_slices()
-        new = [each for each in partitions if each not in self._releasing]
-        self._begin_only_below(self._gaps.ends(new, self._calls))
+        with self._dispatcher:
+            self._end_slices()
+            new = [each for each in partitions if each not in self._releasing]
+            self._begin_only_below(self._gaps.ends(new, self._calls))
 
     def _begin_only_below(self, ends: dict[Hashable, float]) -> None:
         self._releasing |= ends
-        self._backlog.discard(ends)
+        with self._dispatcher as backlog:
+            backlog.discard(ends)
 
     def _has_records(self, call: Call, partitions: Collection[Hashable]) -> bool:
         return any(
@@ -595,18 +666,19 @@ class RecordRunner:
     def _cut_off(self, partitions: Collection[Hashable]) -> None:
         """A thread that runs on keeps its lanes, so that no record of its keys overtakes it."""
         starts = dict.fromkeys(partitions, -inf)
-        for call, task in self._calls.items():
-            if self._has_records(call, starts):
-                self._finish_handled(call)
-                call.void_from |= starts
-                if self._can_cancel and call.has_begun and call.outputs.is_open:
-                    task.cancel()
-                call.is_cut_off = True
-        self._backlog.discard(starts)
-        self._source.rewind(partitions)
-        for partition in partitions:
-            self._releasing.pop(partition, None)
-            self._read_ahead.review(partition)
+        with self._dispatcher as backlog:
+            for call, task in self._calls.items():
+                if self._has_records(call, starts):
+                    self._finish_handled(call)
+                    call.void_from |= starts
+                    if task and self._can_cancel and call.has_begun and call.outputs.is_open:
+                        task.cancel()
+                    call.is_cut_off = True
+            backlog.discard(starts)
+            self._source.rewind(partitions)
+            for partition in partitions:
+                self._releasing.pop(partition, None)
+                self._read_ahead.review(partition)
         self._notify()
 
     # -- tasks ---------------------------------------------------------------------------------
@@ -616,9 +688,7 @@ class RecordRunner:
     ) -> "asyncio.Task[None]":
         def on_done(task: "asyncio.Task[None]") -> None:
             if call is not None:
-                self._end_watch(call)
-                self._finish_handled(call)
-                del self._calls[call]
+                self._remove(call)
             if task.cancelled():
                 is_unasked = self._can_cancel and not task.cancelling()
                 self.end(failures.uncancelled(asyncio.CancelledError()) if is_unasked else None)

@@ -73,6 +73,7 @@ class Source(ABC):
     Attributes:
         window: the records that were read. No commit may pass an unfinished one.
         held_back: the partitions of which the runner wants no more records for now.
+        has_undecodable: some record has had a :meth:`decoding_error`.
         left_running: the calls that have outlasted a ``work``. The consumer keeps them.
         key_of: records of one partition with equal keys are handled in order. None is no key.
         name: its label in metrics.
@@ -103,7 +104,8 @@ class Source(ABC):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the records in the window may belong to another consumer by now."""
+        """Whether the records in the window may belong to another consumer by now. Any thread may
+        ask."""
         return False
 
     def attach(self, runner: Runner, call_back: CallBack) -> None:
@@ -124,7 +126,8 @@ class Source(ABC):
         return
 
     def decoding_error(self, record: Any) -> BaseException | None:
-        """Why ``record`` cannot be passed to the handler, if ``has_undecodable``."""
+        """Why ``record`` cannot be passed to the handler, if ``has_undecodable``. Any thread may
+        ask."""
         return None
 
     def note_failure(

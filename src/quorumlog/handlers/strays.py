@@ -99,8 +99,8 @@ class Watch:
 
 
 class Strays:
-    """The strays and the running handlers of one client. Any thread may use it, because the
-    ``work`` of a synchronous subscription has its own event loop."""
+    """The strays and the running handlers of one client. Any thread may use it: handler threads
+    begin and end watches, and the ``work`` of a synchronous subscription has its own event loop."""
 
     def __init__(
         self,
@@ -167,11 +167,11 @@ class Strays:
         return watch
 
     def end(self, watch: Watch) -> None:
-        """Later strays do not concern this handler. Can be called again."""
+        """Later strays do not concern this handler. Can be called again, also by another thread."""
         if watch in self._running:
             with self._lock:
                 self._collect()
-                self._running.remove(watch)
+                self._running.discard(watch)
             watch.ended_s = self._now_s()
 
     def concern(self, watch: Watch) -> bool:
@@ -222,7 +222,10 @@ class Strays:
                 if trouble is not None:
                     trouble.unrelated_until_s = self._now_s() + _UNRELATED_S
             elif trouble is not None and self._now_s() < trouble.unrelated_until_s:
-                self._warn(producer._target)
+                if not trouble.has_warned:
+                    # Not in this thread: it holds locks, and a log handler may wait for the client.
+                    with suppress(RuntimeError):  # that is closed
+                        producer._loop.call_soon_threadsafe(_warn_once, producer._target, trouble)
             else:
                 for watch in list(self._running):
                     if producer not in watch.failures:
@@ -284,15 +287,18 @@ class Strays:
             self._pausing.remove(watch)
 
     def _warn(self, target: Target) -> None:
-        trouble = self._troubles.get(target) or _Trouble()
-        if not trouble.has_warned:
-            trouble.has_warned = True
-            warn_of_loss(
-                f"records for topic {target.topic!r} have failed or are late. Their producer is "
-                "also used while no handler runs, so handlers finish without them: if a handler "
-                "uses it in a thread pool, call `send` there",
-                may_raise=False,
-            )
+        _warn_once(target, self._troubles.get(target) or _Trouble())
+
+
+def _warn_once(target: Target, trouble: _Trouble) -> None:
+    if not trouble.has_warned:
+        trouble.has_warned = True
+        warn_of_loss(
+            f"records for topic {target.topic!r} have failed or are late. Their producer is "
+            "also used while no handler runs, so handlers finish without them: if a handler "
+            "uses it in a thread pool, call `send` there",
+            may_raise=False,
+        )
 
 
 def _limit(entries: dict[Any, Any]) -> None:

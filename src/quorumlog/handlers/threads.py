@@ -24,6 +24,10 @@ _Result = tuple[object, BaseException | None]
 futures of asyncio cannot pass on StopIteration."""
 
 
+_Job = tuple[Callable[[], object], Future[_Result] | None]
+"""A function, and the future for its result if a task waits for that."""
+
+
 class HandlerThreads:
     """A pool of up to ``limit`` threads, which grows while all of them are busy.
 
@@ -36,9 +40,7 @@ class HandlerThreads:
 
     def __init__(self, limit: int) -> None:
         self._unstarted = limit
-        self._calls: SimpleQueue[tuple[Future[_Result], Callable[[], object]] | None] = (
-            SimpleQueue()
-        )
+        self._calls: SimpleQueue[_Job | None] = SimpleQueue()
         self._idle = 0
         self._has_warned = False
         self._counting = threading.Lock()
@@ -55,11 +57,16 @@ class HandlerThreads:
         """
         called: Future[_Result] = Future()
         note_function(called)
-        self._calls.put((called, lambda: context.run(function, job)))
+        self._calls.put((lambda: context.run(function, job), called))
         result, error = await asyncio.wrap_future(called)
         if error is not None:
             raise error
         return result
+
+    def submit(self, function: Callable[[], object]) -> None:
+        """Let a thread call ``function``, which has to report its own end and errors. Any thread
+        may call this."""
+        self._calls.put((function, None))
 
     def close(self) -> None:
         """Let the threads end after their present calls, without waiting for them."""
@@ -119,8 +126,8 @@ class HandlerThreads:
         if not self._threads:
             atexit.unregister(self._finish)
 
-    def _run(self, called: Future[_Result], function: Callable[[], object]) -> None:
-        if not called.set_running_or_notify_cancel():
+    def _run(self, function: Callable[[], object], called: Future[_Result] | None) -> None:
+        if called is not None and not called.set_running_or_notify_cancel():
             return
         with self._counting:
             self._idle -= 1
@@ -141,4 +148,5 @@ class HandlerThreads:
             affinity.exit_child(raised)
         with self._counting:
             self._idle += 1
-        called.set_result(result)
+        if called is not None:
+            called.set_result(result)

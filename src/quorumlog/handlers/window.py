@@ -142,10 +142,16 @@ class PartitionWindow:
 
 
 class Window:
-    """The partitions that have unfinished records, and the sums of these."""
+    """The partitions that have unfinished records, and the sums of these. Only the event loop
+    changes it.
+
+    Attributes:
+        with_spent: the partitions that have ``spent`` records.
+    """
 
     def __init__(self) -> None:
         self.partitions: dict[Hashable, PartitionWindow] = {}
+        self.with_spent: set[Hashable] = set()
         self.unfinished_count = self.size_bytes = 0
 
     def add(self, partition: Hashable, chunk: Chunk, records: Sequence[Any]) -> None:
@@ -172,7 +178,10 @@ class Window:
 
     def mark_spent(self, partition: Hashable, offsets: Iterable[int]) -> None:
         """These unfinished records have to be decoded again for their next call."""
-        self.partitions[partition].spent.update(offsets)
+        spent = self.partitions[partition].spent
+        spent.update(offsets)
+        if spent:
+            self.with_spent.add(partition)
 
     def mark_unconfirmed(self, partition: Hashable, offsets: Iterable[int]) -> None:
         """The handlers of these records have returned, and their outputs are not acknowledged."""
@@ -189,12 +198,15 @@ class Window:
         if (own := self.partitions.pop(partition, None)) is not None:
             self.unfinished_count -= len(own.unfinished)
             self.size_bytes -= own.size_bytes
+            self.with_spent.discard(partition)
 
     def _note_removal(
         self, partition: Hashable, own: PartitionWindow, count_before: int, bytes_before: int
     ) -> None:
         self.unfinished_count -= count_before - len(own.unfinished)
         self.size_bytes -= bytes_before - own.size_bytes
+        if not own.spent:
+            self.with_spent.discard(partition)
         if not own.unfinished:
             self.forget(partition)
 

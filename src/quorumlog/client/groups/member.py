@@ -494,8 +494,10 @@ class Member(Generic[V]):
 
     @property
     def is_lost(self) -> bool:
-        """Whether other members may have the partitions that the program knows of."""
-        return bool(self._lost) or self._lease is None or not self._lease.is_valid
+        """Whether other members may have the partitions that the program knows of. Any thread may
+        ask."""
+        lease = self._lease  # first, or a new lease could vouch for partitions that were just lost
+        return lease is None or bool(self._lost) or not lease.is_valid
 
     def _check_lease(self) -> None:
         if self._lease is not None and not self._lease.is_valid:
