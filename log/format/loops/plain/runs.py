@@ -32,6 +32,7 @@ from quorumlog.types import Buffer
 
 _TAKEN_FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
 _SKIPPED_FIELDS: Final = struct.Struct("<IIIIQ8xQ28xQ4x")
+_SHORTEST_GAP: Final = GAP_SHAPE | 1 << SHAPE_INDEX_COUNT_SHIFT
 _SPARSE_BIT: Final = SPARSE << SHAPE_FLAGS_SHIFT
 _ENCRYPTED_BIT: Final = ENCRYPTED << SHAPE_FLAGS_SHIFT
 _OPTIONAL_BITS: Final = 0xFF << SHAPE_CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << SHAPE_FLAGS_SHIFT
@@ -73,7 +74,7 @@ def take(
                 is_plain = False
             rows += body_at - first_at, length, offset, count, time_ms
             max_records -= count
-        elif not _is_gap(shape, length):
+        elif shape & LOW_SHAPE_BITS != GAP_SHAPE or shape < _SHORTEST_GAP or length:
             break
         at = next_at
         offset += count
@@ -126,7 +127,7 @@ def skip(
                 if crc32c(source[body_at:next_at]) != body_crc:
                     break
             index += 1
-        elif _is_gap(shape, length):
+        elif shape & LOW_SHAPE_BITS == GAP_SHAPE and shape >= _SHORTEST_GAP and not length:
             gaps.append((at, next_at))
             index += shape >> SHAPE_INDEX_COUNT_SHIFT
         else:
@@ -135,8 +136,3 @@ def skip(
             is_plain = False
         at, offset = next_at, next_offset
     return at, index, offset, is_plain, gaps
-
-
-def _is_gap(shape: int, body_length: int) -> bool:
-    has_indexes = shape >> SHAPE_INDEX_COUNT_SHIFT > 0
-    return shape & LOW_SHAPE_BITS == GAP_SHAPE and has_indexes and not body_length
