@@ -9,6 +9,7 @@ import argparse
 import hashlib
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -49,23 +50,32 @@ def main() -> int:
 
         with atheris.instrument_imports(include=["quorumlog"]):
             target = _named(options.target, parser)
+            target.run(target.seeds()[0])  # for what is imported at its first use
         _fuzz(target, options.seconds)
     return _fuzz_all(options.seconds, options.prefix)
 
 
 def _named(name: str | None, parser: argparse.ArgumentParser) -> Target:
-    from fuzz.targets import TARGETS
-
-    for target in TARGETS:
+    targets = _imported_targets(name or "")
+    for target in targets:
         if target.name == name:
             return target
-    parser.error(f"--target must be one of {', '.join(each.name for each in TARGETS)}")
+    parser.error(f"--target must be one of {', '.join(each.name for each in targets)}")
+
+
+def _imported_targets(prefix: str) -> Sequence[Target]:
+    """Under the sanitizers, atheris would take long to instrument the modules of all targets."""
+    if prefix.startswith("loops."):
+        from fuzz.loop_targets import LOOP_TARGETS
+
+        return LOOP_TARGETS
+    from fuzz.targets import TARGETS
+
+    return TARGETS
 
 
 def _fuzz_all(seconds: int, prefix: str) -> int:
-    from fuzz.targets import TARGETS
-
-    targets = [each for each in TARGETS if each.name.startswith(prefix)]
+    targets = [each for each in _imported_targets(prefix) if each.name.startswith(prefix)]
     if not targets:
         sys.exit(f"the name of no target begins with {prefix}")
     share_s = max(seconds // len(targets), 1)

@@ -52,9 +52,21 @@ class SanitizedCopy:
         sources = [self.sources / f"{subject}.pyx" for subject in subjects]
         compile_loops.build(sources, self.sources, _FLAGS)
 
-    def run(self, module, *arguments, **options):
+    def search(self, subject, seed, mutations, **options):
+        runtime = [library("libasan.so"), library("libubsan.so")]
+        arguments = ["twins.search", seed, mutations, subject]
+        return self._run(runtime, arguments, timeout=_HANG_S + mutations, **options)
+
+    def fuzz(self, subject, seconds):
+        """With the sanitizers of gcc, atheris would see no coverage. So this uses its own."""
+        import atheris
+
+        runtime = [os.path.join(atheris.path(), "asan_with_fuzzer.so")]
+        return self._run(runtime, ["fuzz", f"--prefix=loops.{subject}.", f"--seconds={seconds}"])
+
+    def _run(self, runtime, arguments, **options):
         # The sanitizer must find the C++ library at its start, or exceptions of C++ abort.
-        preloaded = filter(None, map(library, ("libasan.so", "libubsan.so", "libstdc++.so.6")))
+        preloaded = filter(None, [*runtime, library("libstdc++.so.6")])
         environment = os.environ | {
             "LD_PRELOAD": " ".join(preloaded),
             "ASAN_OPTIONS": ":".join(_OPTIONS),
@@ -62,7 +74,7 @@ class SanitizedCopy:
             "PYTHONMALLOC": "malloc",
             "PYTHONPATH": os.pathsep.join([str(self._directory), *sys.path]),
         }
-        command = [sys.executable, "-m", module, *map(str, arguments)]
+        command = [sys.executable, "-m", *map(str, arguments)]
         return subprocess.run(command, env=environment, text=True, check=False, **options)
 
 
@@ -82,10 +94,8 @@ def main():
 
         def search(subject):
             if options.atheris:
-                seconds = max(options.atheris // len(options.subjects), 1)
-                return copy.run("fuzz", f"--prefix=loops.{subject}.", f"--seconds={seconds}")
-            arguments = options.seed, options.mutations, subject
-            return copy.run("twins.search", *arguments, timeout=_HANG_S + options.mutations)
+                return copy.fuzz(subject, max(options.atheris // len(options.subjects), 1))
+            return copy.search(subject, options.seed, options.mutations)
 
         with ThreadPoolExecutor(options.jobs) as threads:
             runs = zip(options.subjects, threads.map(search, options.subjects), strict=True)

@@ -1,4 +1,4 @@
-"""`python -m twins.search SEED MUTATIONS [SUBJECT ...]`: what `twins.sanitizers` runs."""
+"""`python -m twins.search SEED MUTATIONS SUBJECT`: what `twins.sanitizers` runs."""
 
 import sys
 from random import Random
@@ -16,9 +16,9 @@ def search(case, seed, mutations):
     call_wrongly(case, rng, mutations)
 
 
-def main(seed, mutations, *subjects):
+def main(seed, mutations, subject):
     for case in CASES:
-        if case.subject in subjects or not subjects:
+        if case.subject == subject:
             print(f"{case.subject}.{case.name}", flush=True)
             search(case, int(seed), int(mutations))
 

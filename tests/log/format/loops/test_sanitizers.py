@@ -34,6 +34,6 @@ def test_a_bug_is_found(tmp_path, bug):
     assert right in text
     (copy.sources / name).write_text(text.replace(right, wrong), "utf-8")
     copy.compile(["decoding"])
-    done = copy.run("twins.search", 0, 1000, "decoding", capture_output=True)
+    done = copy.search("decoding", 0, 1000, capture_output=True)
     assert done.returncode != 0
     assert report in done.stderr
