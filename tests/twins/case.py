@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
+from inspect import isfunction
 from random import Random
 from types import ModuleType
 
@@ -33,6 +34,16 @@ class Case:
 
     def compiled(self) -> ModuleType:
         return import_module(f"{PACKAGE}.compiled.{self.subject}")
+
+    def fallbacks(self) -> list[str]:
+        """The names of the twin's functions that the compiled module may call for unusual input."""
+        plain, compiled = self.plain(), self.compiled()
+        return [
+            name
+            for name, value in vars(plain).items()
+            if isfunction(value) and value.__module__ == plain.__name__
+            if hasattr(compiled, name) and not name.startswith("__")
+        ]
 
     def outcome(self, module: ModuleType, data: bytes) -> object:
         """The result, or the class and the message of one of our errors."""

@@ -19,6 +19,8 @@ _MUTATIONS = 60
 _WARMING_ROUNDS = 1
 _ROUNDS = 3
 _DEPTH = 3
+_IMMORTAL = 1 << 30
+"""Since Python 3.12, some objects have such a count, and its changes mean nothing."""
 _SINGLETONS = (None, True, False, b"", "", (), *range(-5, 257), *(bytes([n]) for n in range(256)))
 
 
@@ -64,7 +66,7 @@ def _reachable(roots):
         found |= new
         inner = [each for each in new.values() if not isinstance(each, ModuleType | CodeType)]
         roots = gc.get_referents(*inner)
-    return list(found.values())
+    return [each for each in found.values() if sys.getrefcount(each) < _IMMORTAL]
 
 
 def _name_of(value):

@@ -2,7 +2,7 @@
 must not touch foreign memory."""
 
 from contextlib import ExitStack, suppress
-from inspect import isfunction, signature
+from inspect import signature
 from itertools import islice
 from unittest.mock import patch
 
@@ -17,9 +17,8 @@ def call_wrongly(case, rng, rounds):
         case.run(recorder, case.sample(rng))
     with ExitStack() as stack:
         # A twin is safe anyway, but may count to a huge number.
-        for name, value in list(vars(plain).items()):
-            if isfunction(value) and hasattr(recorder.module, name):
-                stack.enter_context(patch.object(plain, name, None))
+        for name in case.fallbacks():
+            stack.enter_context(patch.object(plain, name, None))
         for _ in range(rounds if recorder.calls else 0):
             function, arguments, named = rng.choice(recorder.calls)
             if rng.random() < 0.8:

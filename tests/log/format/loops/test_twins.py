@@ -1,6 +1,5 @@
 """Each compiled loop does what its plain twin does. `tests/twins` has the cases."""
 
-from inspect import isfunction
 from random import Random
 
 import pytest
@@ -22,9 +21,8 @@ def test_a_compiled_loop_handles_usual_input_itself(case, monkeypatch):
     rng, plain, compiled = Random(1), case.plain(), case.compiled()
     samples = [case.sample(rng) for _ in range(ROUNDS)]
     expected = [case.run(plain, data) for data in samples]
-    for name, value in list(vars(plain).items()):
-        if isfunction(value) and value.__module__ == plain.__name__ and hasattr(compiled, name):
-            monkeypatch.delattr(plain, name)
+    for name in case.fallbacks():
+        monkeypatch.delattr(plain, name)
     for data, result in zip(samples, expected, strict=True):
         assert case.run(compiled, data) == result, data
 
