@@ -1,7 +1,7 @@
 """The twin of ``plain/from_kafka.py``. It pauses where its twin does."""
 
 from quorumlog.log.format.kafka.layout import ALL_TIMES
-from quorumlog.log.format.loops.compiled import decoding
+from quorumlog.log.format.loops import decoding
 
 include "buffers.pxi"
 include "fields.pxi"
