@@ -5,13 +5,13 @@ import asyncio
 import threading
 from collections import deque
 from contextlib import asynccontextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from unittest.mock import patch
 
 import pytest
 
 from handlers.test_backlogs import fill, reader, remaining
-from quorumlog import RetryLater, UndecodableValue
+from quorumlog import JSON, RetryLater, UndecodableValue
 from quorumlog.handlers.calls import SLICE_S
 from quorumlog.handlers.outputs import Output, current_outputs
 from quorumlog.handlers.runner import InThreads, RecordRunner
@@ -38,7 +38,7 @@ class Threads:
     def run(self, count=None):
         """Run that many calls, or all, including those that begin meanwhile."""
         while self.waiting and count != 0:
-            self.waiting.popleft()()
+            Context().run(self.waiting.popleft())  # a thread inherits no variables
             count = count and count - 1
 
     async def run_to_end(self):
@@ -86,6 +86,27 @@ async def test_threads_need_no_event_loop_between_records(cluster, client, keys)
         await threads.run_to_end()
     assert sum(durations.counts) == COUNT
     assert await remaining(client) == []
+
+
+@on_nodes(1)
+async def test_a_codec_has_the_variables_of_the_caller_at_each_retry(cluster, client):
+    variable, found = ContextVar("variable"), []
+
+    class Noting:
+        encode = JSON.encode
+
+        def decode(self, data):
+            found.append(variable.get(None))
+
+    def handle(_):
+        if len(threads.seen) < 4:
+            raise RetryLater(delay_s=0.01)
+
+    await fill(client, 1)
+    variable.set("of the caller")
+    async with reader(client, codec=Noting()) as consumer, working(consumer, handle) as threads:
+        await threads.run_to_end()
+    assert found == ["of the caller"] * 4
 
 
 @on_nodes(1)

@@ -473,8 +473,9 @@ class RecordRunner:
             self._tell_loop(partial(self.end, error))
 
     def _tell_loop(self, function: Callable[[], None]) -> None:
+        """``function`` may decode a record again, and the codec needs the caller's variables."""
         with suppress(RuntimeError):  # it is closed
-            self._loop.call_soon_threadsafe(function)
+            self._loop.call_soon_threadsafe(function, context=self._context.copy())
 
     def _follow_threads(self) -> None:
         self._dispatch()
@@ -486,7 +487,8 @@ class RecordRunner:
             self._reports.called(call)
             if call.has_handler:
                 self._calls[call] = self._start(self._settle_as_current(call), call)
-                self._loop.call_soon(self._note_judged)  # after the first step of that task
+                # After the first step of that task.
+                self._loop.call_soon(self._note_judged, context=self._context.copy())
             else:
                 call.outputs.discard_current()
                 self._mark_unconfirmed(call)
