@@ -5,7 +5,8 @@ Handler threads share this state with the event loop, and one lock guards it:
 - The event loop uses the backlog and the calls only in ``with dispatcher``, and never awaits there.
   The outermost block first collects the calls that threads have ended, so the window is current.
 - A thread holds the lock only between two calls. It frees the lanes of a call that has succeeded,
-  and begins further calls. It changes no window, and runs no code of the program.
+  and begins further calls. It changes no window, and runs no code of the program, except for
+  finalizers. ``hold_up`` keeps these from waiting for the event loop.
 - A thread never waits for the lock, but leaves its call to the event loop. Once threads wait for
   both a lock and the GIL, they go on switching after each call.
 """

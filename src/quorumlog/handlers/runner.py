@@ -38,6 +38,7 @@ from quorumlog.handlers.read_ahead import ReadAhead
 from quorumlog.handlers.reports import Reports
 from quorumlog.handlers.source import Read, Source
 from quorumlog.handlers.threads import HandlerThreads
+from quorumlog.runtime.calling_thread import hold_up
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import start_task
 
@@ -467,7 +468,12 @@ class RecordRunner:
         try:
             if call.has_begun:
                 self._context.copy().run(call.run_as_current, handler)
-            if self._dispatcher.end_in_thread(call, self._now_s()):
+            hold_up(self._loop)
+            try:
+                must_wake = self._dispatcher.end_in_thread(call, self._now_s())
+            finally:
+                hold_up(None)
+            if must_wake:
                 self._tell_loop(self._follow_threads)  # without the lock: it gives up the GIL
         except BaseException as error:  # not of the handler. Nobody else would see it
             self._tell_loop(partial(self.end, error))

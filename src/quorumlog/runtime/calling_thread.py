@@ -16,6 +16,8 @@ from asyncio import AbstractEventLoop, _get_running_loop
 from collections.abc import Callable, Generator
 from typing import Final
 
+from quorumlog.runtime.log_relay import set_relaying
+
 SIGNAL_CHECK_S: Final = 0.5
 """A calling thread waits in steps of this length. A signal that arrives just before a wait, or in
 another thread, does not interrupt it, and its handler runs only when the main thread does."""
@@ -23,6 +25,7 @@ another thread, does not interrupt it, and its handler runs only when the main t
 
 class _ThisThread(threading.local):
     is_loop_thread = False
+    held_up_loop: AbstractEventLoop | None = None
 
 
 _this_thread: Final = _ThisThread()
@@ -74,6 +77,20 @@ def mark_loop_thread() -> None:
 def is_loop_thread() -> bool:
     """Whether this code runs in a ``LoopThread``, and not in a thread of the program."""
     return _this_thread.is_loop_thread
+
+
+def hold_up(loop: AbstractEventLoop | None) -> None:
+    """Until a call with None, this thread may have a lock for which ``loop`` waits.
+
+    The garbage collector can run the program's finalizers meanwhile. They must not wait for that
+    loop, so their calls are refused and their log lines relayed, as in the loop's own thread.
+    """
+    _this_thread.held_up_loop = loop
+    set_relaying(loop is not None)
+
+
+def holds_up(loop: AbstractEventLoop) -> bool:
+    return _this_thread.held_up_loop is loop
 
 
 @types.coroutine

@@ -52,6 +52,11 @@ def relaying(is_on: bool = True) -> Iterator[None]:
         _this_thread.is_relaying = before
 
 
+def set_relaying(is_on: bool) -> None:
+    """As :func:`relaying`, where a block would cost too much."""
+    _this_thread.is_relaying = is_on
+
+
 def is_relaying() -> bool:
     return getattr(_this_thread, "is_relaying", False)
 

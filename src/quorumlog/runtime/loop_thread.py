@@ -15,7 +15,7 @@ from contextlib import closing
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
-from quorumlog.runtime.calling_thread import Latch, call_soon_if_open, mark_loop_thread
+from quorumlog.runtime.calling_thread import Latch, call_soon_if_open, holds_up, mark_loop_thread
 from quorumlog.runtime.cpython import is_subinterpreter
 from quorumlog.runtime.log_relay import HandlerGuard, relaying
 from quorumlog.runtime.program_end import at_program_end
@@ -82,7 +82,8 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        return threading.current_thread() is self._thread
+        """Whether the caller is this thread, or holds it up. It must not wait for the loop then."""
+        return threading.current_thread() is self._thread or holds_up(self.loop)
 
     def call_soon(self, function: Callable[..., object], *arguments: object) -> None:
         """Call ``function`` in the loop, unless that is closed. Any thread may call this."""
