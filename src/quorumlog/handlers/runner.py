@@ -83,7 +83,8 @@ class RecordRunner:
         self._source = source
         self._id = object()
         self._now_s = source.now_s
-        """The clock of the event loop, once it runs."""
+        """The clock of the event loop once it runs, unless threads read it: uvloop's is not
+        thread-safe."""
         self._options = options
         self._can_cancel = can_cancel
         self._context = copy_context()
@@ -113,7 +114,8 @@ class RecordRunner:
         source = self._source
         self._invoke = invoke
         self._loop = asyncio.get_running_loop()
-        self._now_s = self._loop.time
+        if not isinstance(invoke, InThreads):
+            self._now_s = self._loop.time
         self._reports.begin()
         with self._dispatcher as backlog:
             for activity, runs in source.left_running.items():
@@ -383,7 +385,8 @@ class RecordRunner:
         except Exception as error:  # of a codec. In a timer, nobody would see it
             return self.end(error)
         if next_s < inf:
-            self._timer = self._loop.call_at(next_s, self._dispatch)
+            origin_s = self._loop.time() - self._now_s()
+            self._timer = self._loop.call_at(origin_s + next_s, self._dispatch)
 
     def _begin(self, call: Call, now_s: float) -> None:
         """For ``InThreads``, a handler thread may call this."""
