@@ -22,7 +22,7 @@ records. It begins with the field ``offset_deltas``: the offset of each remainin
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence, Sized
-from itertools import islice
+from itertools import chain, islice
 from operator import ge
 from typing import TYPE_CHECKING, Final
 
@@ -50,6 +50,10 @@ if TYPE_CHECKING:
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage
     from quorumlog.log._pb.record_pb2 import RecordBatch
 
+
+_PART_RECORDS: Final = 1000
+"""The plain loops create the fields of all records that they get, in about a millisecond for so
+many."""
 
 encode_fields: Final = loops.encoding.encode_fields
 encode_body: Final = loops.encoding.encode_body
@@ -127,20 +131,33 @@ def byte_position_of_record(body: bytes, number: int) -> int:
 
 
 def decode_records(header: BatchHeader, body: Buffer, start: int = 0) -> Iterator[Record]:
-    """The records of a batch from offset ``start``. The whole body is decompressed at once.
+    """The records of a batch from offset ``start``. The whole body is decompressed at once, but a
+    large one is decoded in parts, on demand.
 
     Raises:
-        InvalidBatch: the body does not match its header.
+        InvalidBatch: the body does not match its header. This may be raised after some records.
         CodecUnavailable: the library of the codec is not installed.
     """
     deltas, data = plain_body(header, body)
-    parsed = loops.decoding.parse(bytes(data), len(deltas))
-    base_offset = header.base_offset
-    first = bisect_left(deltas, start - base_offset)
-    offsets: Sequence[int] = range(base_offset + first, header.next_offset)
+    base_offset, count = header.base_offset, len(deltas)
+    offsets: Sequence[int] = range(base_offset, header.next_offset)
     if header.flags & SPARSE:
-        offsets = [base_offset + delta for delta in deltas[first:]]
-    return parsed.records(slice(first, None), offsets, [header.timestamp_ms] * len(offsets), STORED)
+        offsets = [base_offset + delta for delta in deltas]
+    first = bisect_left(offsets, start)
+    if count <= _PART_RECORDS:
+        return _decoded(bytes(data), offsets, first, header.timestamp_ms)
+    wanted = range(first, count)
+    parts = loops.scanning.divided(bytes(data), count, wanted, _PART_RECORDS, MAX_BODY_BYTES)
+    return chain.from_iterable(
+        _decoded(part, offsets[numbers], 0, header.timestamp_ms) for numbers, part in parts
+    )
+
+
+def _decoded(data: bytes, offsets: Sequence[int], first: int, time_ms: int) -> Iterator[Record]:
+    """The records from number ``first`` on of a plain body that has one for each of ``offsets``."""
+    parsed = loops.decoding.parse(data, len(offsets))
+    wanted = offsets[first:]
+    return parsed.records(slice(first, None), wanted, [time_ms] * len(wanted), STORED)
 
 
 def parse_records(

@@ -1,6 +1,7 @@
 """Every way of reading a body gives the same records, and damage is an error."""
 
 import pickle
+import tracemalloc
 from array import array
 from collections.abc import Sequence
 from dataclasses import replace
@@ -14,8 +15,10 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
 from quorumlog.log._pb.record_pb2 import Header, RecordBatch
 from quorumlog.log._pb.record_pb2 import Record as RecordMessage
+from quorumlog.log.format import loops
 from quorumlog.log.format.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, BatchHeader, Draft
 from quorumlog.log.format.compression import compress
+from quorumlog.log.format.loops.plain import decoding, scanning
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import (
     check_records,
@@ -427,3 +430,38 @@ def test_compaction_encodes_records_again_only_after_a_field_that_is_no_record()
     for between in (b"\x78\x01", b"\x1a\x01\x00"):
         body = backwards + between + backwards
         assert [each[3] for each in iterate_keyed(header_of(body, 2), body)] == [backwards, usual]
+
+
+def test_the_plain_loops_decode_a_large_batch_on_demand(monkeypatch):
+    """A node takes only the first record of a batch, in its event loop."""
+    monkeypatch.setattr(loops, "decoding", decoding)
+    monkeypatch.setattr(loops, "scanning", scanning)
+    count = 50_000
+    body = encode_record(RecordData(b"", timestamp=7)) * count
+    header = header_of(body, count)
+    tracemalloc.start()
+    try:
+        first = next(decode_records(header, body))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (first.offset, first.event_time_ms) == (BASE, 7)
+    assert peak_bytes < 40 * count
+
+
+@pytest.mark.parametrize("step", [1, 3])
+@pytest.mark.parametrize("skipped", [-5, 0, 1, 1000, 2499, 2500, 9000])
+def test_a_large_batch_has_each_record_once(step, skipped):
+    deltas = range(0, 2500 * step, step)
+    fields = [(delta, encode_record(RecordData(b"%d" % delta))) for delta in deltas]
+    body = encode_sparse_body(fields) if step > 1 else b"".join(field for _, field in fields)
+    header = header_of(body, deltas.stop, flags=SPARSE if step > 1 else 0)
+    found = [(it.offset, it.value) for it in decode_records(header, body, BASE + skipped)]
+    assert found == [(BASE + delta, b"%d" % delta) for delta in deltas if delta >= skipped]
+
+
+@pytest.mark.parametrize("more", [b"\x0a\x00", b"\x12\x01\x00", b"\x0a"])
+def test_a_large_batch_that_does_not_match_its_header_is_invalid(more):
+    body = b"\x0a\x00" * 2500 + more
+    with pytest.raises(InvalidBatch):
+        list(decode_records(header_of(body, 2500), body))

@@ -12,12 +12,7 @@ from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch, PlacedBatch
 from quorumlog.log.format.column_buffers import MISSING, ColumnBuffers, Contents
 from quorumlog.log.format.loops.plain.decoding import ParsedBody
-from quorumlog.log.format.messages import (
-    RECORD_TAG,
-    end_of_field,
-    not_sparse,
-    parse_plain,
-)
+from quorumlog.log.format.messages import RECORD_TAG, end_of_field, parse_plain
 from quorumlog.types import Buffer
 
 _View = TypeVar("_View", EncodedBatch, PlacedBatch)
@@ -56,7 +51,7 @@ def divided(
     ``max_bytes`` without their tags and sizes, unless it has only one.
 
     Raises:
-        InvalidBatch: ``body`` does not have ``count`` records.
+        InvalidBatch: ``body`` does not have ``count`` records, or has offset deltas.
     """
     encoded = _parse_as(EncodedBatch, body, count).records
     for first in wanted[::max_records]:
@@ -76,8 +71,6 @@ def placed(
     """The records of ``body`` as those of ``plain.proto``, in field 1 of a message. Raises
     InvalidBatch."""
     batch = _parse_as(PlacedBatch, body, len(offsets))
-    if batch.offset_deltas:
-        raise not_sparse()
     batch.DiscardUnknownFields()
     batch.ClearField("key_versions")
     for record, offset, timestamp_ms in zip(batch.records[:], offsets, timestamps_ms, strict=True):
@@ -135,7 +128,7 @@ def _parse_as(view: type[_View], body: bytes, count: int) -> _View:
     except DecodeError as error:
         parse_plain(body, count)
         raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
-    if len(batch.records) != count:
+    if batch.offset_deltas or len(batch.records) != count:
         parse_plain(body, count)
     return batch
 
