@@ -250,10 +250,6 @@ cdef class Writer:
             number >>= 7
         return self.put_byte(number)
 
-    cdef inline int put_word(self, uint64_t number) except -1:
-        """An item of `array("Q")`, in the byte order of the machine."""
-        return self.put(Reader(<const uint8_t*> &number, 0, sizeof(number)))
-
     cdef inline int put(self, Reader reader) except -1:
         if has_more(reader):
             self.reserve(size_of(reader))
@@ -316,14 +312,6 @@ cdef inline int put_native(Writer out, uint64_t number, int size) except -1:
     if narrow != number:
         raise OverflowError
     return out.put(Reader(<const uint8_t*> &narrow, 0, 4))
-
-
-cdef inline uint64_t take_little_endian(Reader* reader, int size) except? 0:
-    cdef uint64_t number = 0
-    cdef int count
-    for count in range(min(size, 8)):
-        number |= <uint64_t> take_byte(reader) << 8 * count
-    return number
 
 
 cdef inline int take_terminated(Reader* reader, Reader* part) except -1:

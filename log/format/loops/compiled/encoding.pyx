@@ -140,20 +140,20 @@ cdef int put_record(Writer body, value, key, headers, int64_t limit_bytes, times
     if key is not None:
         raw_key = content_of(key)
         content_bytes += size_of(raw_key)
-        record_bytes += field_size(raw_key)
+        record_bytes += field_size(size_of(raw_key))
     if value is not None:
         if type(value) is not bytes:
             raise Unusual
         raw_value = reader_of(value)
         content_bytes += size_of(raw_value)
-        record_bytes += field_size(raw_value)
+        record_bytes += field_size(size_of(raw_value))
     if headers is not None or timestamp is not None:
         tail = Writer.__new__(Writer)
         content_bytes += put_headers(tail, headers) + put_time(tail, timestamp)
         record_bytes += tail.size
     if content_bytes > limit_bytes:
         raise Unusual
-    body.reserve(1 + varint_size(record_bytes) + record_bytes)
+    body.reserve(field_size(record_bytes))
     body.put_byte(RECORD_TAG)
     body.put_varint(record_bytes)
     if key is not None:
@@ -178,7 +178,7 @@ cdef inline Py_ssize_t put_headers(Writer record, headers) except -1:
             raise Unusual
         raw_name, raw = reader_of_text(name), content_of(content)
         record.put_byte(HEADER_TAG)
-        record.put_varint(field_size(raw_name) + field_size(raw))
+        record.put_varint(field_size(size_of(raw_name)) + field_size(size_of(raw)))
         put_field(record, KEY_TAG, raw_name)
         put_field(record, VALUE_TAG, raw)
         content_bytes += size_of(raw_name) + size_of(raw)
@@ -198,16 +198,6 @@ cdef inline Py_ssize_t put_time(Writer record, timestamp) except -1:
     record.put_byte(TIME_TAG)
     record.put_varint(zigzag_of(time_ms))
     return MAX_TIME_BYTES
-
-
-cdef inline int put_field(Writer writer, uint8_t tag, Reader content) except -1:
-    writer.put_byte(tag)
-    writer.put_varint(size_of(content))
-    return writer.put(content)
-
-
-cdef inline Py_ssize_t field_size(Reader content) noexcept:
-    return 1 + varint_size(size_of(content)) + size_of(content)
 
 
 cdef inline Reader content_of(content) except *:

@@ -1,4 +1,4 @@
-# Finds the fields of records in a plain body, whose format `log/format/records.py` describes.
+# Finds and writes the fields of records in a plain body, which `log/format/records.py` describes.
 # Include buffers.pxi first. What these functions accept, protobuf accepts and reads alike.
 
 cdef enum:
@@ -115,3 +115,13 @@ cdef inline Py_ssize_t count_records(Reader body) except -1:
         check_headers(fields.headers)
         count += 1
     return count
+
+
+cdef inline Py_ssize_t field_size(Py_ssize_t content_bytes) noexcept:
+    return 1 + varint_size(content_bytes) + content_bytes
+
+
+cdef inline int put_field(Writer writer, uint8_t tag, Reader content) except -1:
+    writer.put_byte(tag)
+    writer.put_varint(size_of(content))
+    return writer.put(content)

@@ -163,10 +163,6 @@ cdef int take_sent(
     return 0
 
 
-cdef inline Py_ssize_t field_size(Py_ssize_t content_bytes) noexcept:
-    return 1 + varint_size(content_bytes) + content_bytes
-
-
 cdef inline Py_ssize_t header_size(Header* header) noexcept:
     cdef Py_ssize_t size = 2 if header.is_null else 0
     if has_more(header.name):
@@ -181,11 +177,6 @@ cdef inline int put_tagged(Writer body, int tag, uint64_t number) except -1:
     return body.put_varint(number)
 
 
-cdef inline int put_content(Writer body, int tag, Reader content) except -1:
-    put_tagged(body, tag, size_of(content))
-    return body.put(content)
-
-
 cdef int put_translated(Writer body, Sent* sent) except -1:
     cdef Fields* fields = &sent.fields
     cdef Header header
@@ -195,16 +186,16 @@ cdef int put_translated(Writer body, Sent* sent) except -1:
     size += 1 + varint_size(zigzag_of(fields.time_ms)) if fields.has_time else 0
     put_tagged(body, RECORD_TAG, size)
     if fields.has_key:
-        put_content(body, KEY_TAG, fields.key)
+        put_field(body, KEY_TAG, fields.key)
     if fields.has_value:
-        put_content(body, VALUE_TAG, fields.value)
+        put_field(body, VALUE_TAG, fields.value)
     while has_more(fields.headers):
         take_sent_header(&fields.headers, &header)
         put_tagged(body, HEADER_TAG, header_size(&header))
         if has_more(header.name):
-            put_content(body, KEY_TAG, header.name)
+            put_field(body, KEY_TAG, header.name)
         if has_more(header.value):
-            put_content(body, VALUE_TAG, header.value)
+            put_field(body, VALUE_TAG, header.value)
         if header.is_null:
             put_tagged(body, IS_NULL_TAG, True)
     if fields.has_time:

@@ -17,18 +17,15 @@ cdef enum:
 cdef bytes ID_HEAD = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
 
 
-cdef tuple take_place(Reader* row):
-    position = take_little_endian(row, 8)
-    return position, take_little_endian(row, 4)
+cdef tuple place_in(Reader row):
+    return little_endian_at(row, 0, 8), little_endian_at(row, 8, 4)
 
 
 def places_in(list rows not None, ends, max_size_bytes, room_bytes, read_bytes):
     cdef dict places = {}
-    cdef Reader fields
     cdef bytes row
     for row in rows:
-        fields = reader_of(row)
-        position, size = place = take_place(&fields)
+        position, size = place = place_in(reader_of(row))
         if room_bytes <= 0 or size > max_size_bytes or position + size not in ends:
             break
         if place not in places:
@@ -51,9 +48,9 @@ def add_verified(
     for number in range(first, len(rows)):
         offset, row = offsets[number], rows[number]
         fields = reader_of(row)
-        data = stored.get(take_place(&fields))
-        timestamp_ms = take_little_endian(&fields, 8)
-        version = <int64_t> take_little_endian(&fields, 8)
+        data = stored.get(place_in(fields))
+        timestamp_ms = little_endian_at(fields, 12, 8)
+        version = <int64_t> little_endian_at(fields, 20, 8)
         if data is None or version == WHOLE_BATCH:
             return number
         if crc32c(row, crc32c(data, <uint32_t> (seed + <uint64_t> offset))) != INTACT_CRC:

@@ -96,11 +96,11 @@ cdef tuple take_run(Source source, int64_t at, int64_t offset, int64_t end, int6
                 break
             if found.codec or found.flags:
                 is_plain = False
-            rows.put_word(found.body.at - first_at)
-            rows.put_word(size_of(found.body))
-            rows.put_word(offset)
-            rows.put_word(found.count)
-            rows.put_word(found.timestamp_ms)
+            put_native(rows, found.body.at - first_at, 8)
+            put_native(rows, size_of(found.body), 8)
+            put_native(rows, offset, 8)
+            put_native(rows, found.count, 8)
+            put_native(rows, found.timestamp_ms, 8)
             max_records -= found.count
         at = rest.at
         offset += found.count

@@ -19,12 +19,6 @@ cdef object twin():
     return scanning
 
 
-cdef inline int put_field(Writer writer, uint8_t tag, Reader content) except -1:
-    writer.put_byte(tag)
-    writer.put_varint(size_of(content))
-    return writer.put(content)
-
-
 # -- compaction ------------------------------------------------------------------------------------
 
 def keyed(bytes body not None, deltas):
@@ -165,7 +159,7 @@ cdef inline int put_map_entries(Writer writer, Reader headers) except -1:
 
 cdef inline Py_ssize_t size_unless_empty(Reader content) noexcept:
     """Of a field with this content."""
-    return 1 + varint_size(size_of(content)) + size_of(content) if has_more(content) else 0
+    return field_size(size_of(content)) if has_more(content) else 0
 
 
 cdef inline int put_unless_zero(Writer writer, uint8_t tag, uint64_t number) except -1:
