@@ -1,12 +1,12 @@
 """Makes records of their fields, in the form that a reader returns."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import repeat
-from operator import length_hint
+from itertools import repeat, tee
+from operator import itemgetter, length_hint
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from quorumlog.types import NO_HEADERS, Record, timed_class
+from quorumlog.types import NO_HEADERS, Record, timed_class, with_event_time
 
 Fields = tuple[
     Sequence[bytes | None],
@@ -52,14 +52,14 @@ def records_of(
     rows = zip(
         remaining, values, keys, headers, timestamps_ms, *map(repeat, form.suffix), strict=False
     )
-    if not times:
-        lazy = _LazyRecords(tuple.__new__, repeat(form.kind), rows)
-        lazy.offsets = remaining
-        return lazy
-    timed = timed_class(form.kind)
-    kinds = [form.kind if time_ms is None else timed for time_ms in times]
-    records: list[Any] = list(map(tuple.__new__, kinds, rows))
-    for record, time_ms in zip(records, times, strict=True):
-        if time_ms is not None:
-            record.event_time_ms = time_ms
-    return iter(records)
+    if None in times:  # only some have an event time, which is rare
+        return iter(list(map(with_event_time, map(tuple.__new__, repeat(form.kind), rows), times)))
+    if times:
+        # The event time is an attribute outside of the tuple. A second iterator sets it.
+        created, same = tee(map(tuple.__new__, repeat(timed_class(form.kind)), rows))
+        setting = map(setattr, same, repeat("event_time_ms"), times)
+        records = _LazyRecords(itemgetter(0), zip(created, setting, strict=True))
+    else:
+        records = _LazyRecords(tuple.__new__, repeat(form.kind), rows)
+    records.offsets = remaining
+    return records

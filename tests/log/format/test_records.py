@@ -5,6 +5,7 @@ import tracemalloc
 from array import array
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import length_hint
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from quorumlog.log.format.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, BatchHead
 from quorumlog.log.format.compression import compress
 from quorumlog.log.format.loops.plain import decoding, scanning
 from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.record_forms import RecordForm, records_of
 from quorumlog.log.format.records import (
     check_records,
     decode_records,
@@ -447,6 +449,22 @@ def test_the_plain_loops_decode_a_large_batch_on_demand(monkeypatch):
         tracemalloc.stop()
     assert (first.offset, first.event_time_ms) == (BASE, 7)
     assert peak_bytes < 40 * count
+
+
+def test_the_plain_loops_create_records_with_event_times_on_demand():
+    """A consumer gets the first record without waiting for the objects of all."""
+    count = 50_000
+    fields = [b""] * count, [None] * count, [{}] * count, [7] * count
+    timestamps_ms = [77] * count
+    tracemalloc.start()
+    try:
+        records = records_of(fields, range(count), timestamps_ms, RecordForm(Record))
+        first = next(records)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (first.offset, first.event_time_ms, length_hint(records)) == (0, 7, count - 1)
+    assert peak_bytes < count
 
 
 @pytest.mark.parametrize("step", [1, 3])
