@@ -82,7 +82,8 @@ async def test_a_request_for_a_topic_that_was_created_again_is_refused(
     request.CopyFrom(REQUESTS[name])
     old_id = request.topic_id = cluster.metadata.topic_id("t")
     await cluster.delete("t")
-    await cluster.create("t", partitions=2, replicas=3, leader="a", key_index=True)
+    cleanup = {"cleanup": "scavenge"} if "Scavenge" in name else {}
+    await cluster.create("t", partitions=2, replicas=3, leader="a", key_index=True, **cleanup)
     await asyncio.sleep(1)  # until the key index is open
     new_id = cluster.metadata.topic_id("t")
     error = await error_of(cluster, name, request)

@@ -211,8 +211,8 @@ def test_each_call_has_a_sweep():
     # Like `create_topic`, these keep no state in the client.
     administration = """add_voter alter_cluster alter_topic assign_replicas backup can_i can_stop
         cluster_status delete_quota delete_topic drain_node list_clients list_groups list_quotas
-        list_topics plan_balance purge_topic raise_feature_level remove_node set_quota
-        transfer_leadership undelete_topic whoami"""
+        list_topics plan_balance purge_topic raise_feature_level remove_node scavenge_topic
+        set_quota transfer_leadership undelete_topic whoami"""
     assert scenarios.unswept(Client, AsyncClient) == {
         *in_other_files.split(),
         *administration.split(),

@@ -23,6 +23,7 @@ from quorumlog.partition.uploaded import wait_until_stable
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.quoting import command_line
 from quorumlog.runtime.scheduler import Work
 from quorumlog.types import Index, Offset
 
@@ -113,9 +114,9 @@ def _checked_cleanup(metadata: MetadataState, name: str, partition: int, led: Le
         if has_objects and not metadata.has_level(LEVEL_0_4):
             raise too_low(metadata.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
     elif config.cleanup != COMPACT:
+        alter = command_line("quorumlog topic alter {} --cleanup scavenge", name)
         advice = (
-            f"for an event store, run `quorumlog topic alter {name} --cleanup scavenge` first, "
-            "which is permanent"
+            f"for an event store, run `{alter}` first, which is permanent"
             if config.key_index
             else "`quorumlog topic trim` deletes its oldest records"
         )
