@@ -149,12 +149,16 @@ def test_a_single_node_ends_within_seconds_after_sigterm(node: NodeProcess) -> N
 
 @pytest.mark.long
 def test_the_first_log_line_names_the_release_and_the_loops(tmp_path: Path) -> None:
-    (tmp_path / "file").touch()
-    settings = own_ports() | {"QUORUMLOG_NO_EXTENSIONS": "1", "QUORUMLOG_LOG_FORMAT": "json"}
-    command = [*COMMAND, "serve", "--data-dir", tmp_path / "file"]
-    environment = environment_for([]) | settings
-    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
-    first = json.loads(result.stderr.splitlines()[0])
-    assert (first["event"], first["version"]) == ("node_starting", __version__)
-    assert first["loops"] == "plain (QUORUMLOG_NO_EXTENSIONS is set)"
-    assert "unknown_variable" not in result.stderr
+    launcher = ["env", "QUORUMLOG_NO_EXTENSIONS=1", "QUORUMLOG_LOG_FORMAT=json"]
+    node = NodeProcess(
+        "n", tmp_path, listen=free_address(), gossip=free_address(), launcher=launcher
+    )
+    node.start()
+    try:
+        node.wait_serving()
+    finally:
+        node.terminate()
+    lines = [json.loads(line) for line in node.last_output(1000).splitlines()]
+    assert lines[0]["version"] == __version__
+    assert lines[0]["loops"] == "plain (QUORUMLOG_NO_EXTENSIONS is set)"
+    assert not any("loops" in line or line["event"] == "unknown_variable" for line in lines[1:])

@@ -74,8 +74,9 @@ def with_http(config: NodeConfig) -> NodeConfig:
 
 def prepare_process(config: NodeConfig) -> None:
     print_in_background()
-    configure_logging(config.log_level, config.log_format)
-    _log.info("node_starting", version=quorumlog.__version__, loops=loops.in_use())
+    # Not a line of their own: a start that is refused prints only its error.
+    first: dict[str, object] = {"version": quorumlog.__version__, "loops": loops.in_use()}
+    configure_logging(config.log_level, config.log_format, first)
     for variable in unknown_variables(os.environ):
         _log.warning("unknown_variable", variable=variable)
     raise_descriptor_limit()
@@ -162,11 +163,13 @@ def _note_hangup() -> None:
     _log.warning("hangup_ignored", hint="SIGTERM stops the node; it reads its settings at start")
 
 
-def configure_logging(level: str, form: str, **fields: object) -> None:
+def configure_logging(
+    level: str, form: str, first: dict[str, object] | None = None, **fields: object
+) -> None:
     """Print log events on stderr. The arguments are ``NodeConfig.log_level`` and ``log_format``.
 
     Warnings and errors of other libraries are printed in the same format. Each line gets
-    ``fields``.
+    ``fields``, and the first one also ``first``.
     """
     is_terminal = sys.stderr.isatty()
     renderer: structlog.typing.Processor = structlog.processors.JSONRenderer(default=text_of)
@@ -177,7 +180,7 @@ def configure_logging(level: str, form: str, **fields: object) -> None:
         )
         renderer = partial(_render_escaped, console)
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_LineFormatter(renderer, fields))
+    handler.setFormatter(_LineFormatter(renderer, fields, first or {}))
     logging.basicConfig(handlers=[handler], force=True)
     set_level(level or DEFAULT_LEVEL)
 
@@ -198,9 +201,15 @@ def _render_escaped(
 class _LineFormatter(logging.Formatter):
     """Formats a log record as one line."""
 
-    def __init__(self, renderer: structlog.typing.Processor, fields: dict[str, object]) -> None:
+    def __init__(
+        self,
+        renderer: structlog.typing.Processor,
+        fields: dict[str, object],
+        first: dict[str, object],
+    ) -> None:
         super().__init__()
         self._fields = fields
+        self._first = first
         self._renderer = renderer
         self._stamp = structlog.processors.TimeStamper(fmt="iso", utc=True)
 
@@ -208,7 +217,8 @@ class _LineFormatter(logging.Formatter):
         level = record.levelname.lower()
         event = getattr(record, "event", None) or record.getMessage()
         line = {**self._fields, **getattr(record, "values", {}), "event": event, "level": level}
-        line = dict(self._stamp(None, level, line))
+        line = dict(self._stamp(None, level, line | self._first))
+        self._first = {}
         if record.exc_text:
             line["exception"] = record.exc_text
         elif record.exc_info and record.exc_info[1]:
