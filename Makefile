@@ -78,7 +78,8 @@ quick: setup ## The tests of one folder, except slow ones and those that start n
 check: setup ## Lint, types, import contracts, generated code
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/cython-lint $(LOOPS)/*.pyx $(LOOPS)/*.pxi
+	@# It looks for pycodestyle in PATH.
+	PATH="$(BIN):$$PATH" cython-lint $(LOOPS)/*.pyx $(LOOPS)/*.pxi
 	$(BIN)/mypy
 	PYTHONPATH=src $(BIN)/lint-imports --no-cache
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
