@@ -36,7 +36,7 @@ from quorumlog.runtime.system import PathArgument, SystemDisk, absolute_path, sy
 KEY_BYTES: Final = 32
 MAX_FILE_BYTES: Final = 1024 * 1024
 
-_NAME = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_KEY_ID_BYTES}}}")
+KEY_NAME = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_KEY_ID_BYTES}}}")
 _NAME_RULE = f"1 to {MAX_KEY_ID_BYTES} letters, digits, - and _"
 _PLACE = re.compile(r"\(at [^()]*\)$")
 _NEW_SUFFIX = ".new"
@@ -80,7 +80,7 @@ class KeyRing:
             raise ConfigError(f"keys must be a dict from name to bytes, not {type(keys).__name__}")
         names: dict[bytes, str] = {}
         for name, key in keys.items():
-            if not isinstance(name, str) or not _NAME.fullmatch(name):
+            if not isinstance(name, str) or not KEY_NAME.fullmatch(name):
                 raise ConfigError(
                     f"the key name {_shown(str(name))} is not valid: use {_NAME_RULE}"
                 )

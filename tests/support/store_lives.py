@@ -81,9 +81,8 @@ class Life:
         if not self._may_have_wrong_files:
             ring = KeyRing.load(self.keys) if self.keys else None
             reports = verify(SystemDisk(), str(self.data), ring=ring)
-            assert [
-                it for log in reports for it in log.findings if "key index" in it.expected
-            ] == []
+            found = [it for log in reports for it in log.findings if "key index" in it.expected]
+            assert not found, found
 
     def _repair_files(self):
         succeed([], "log", "repair", str(self.data), "--yes", *self._key_options())

@@ -95,8 +95,11 @@ def _check_of(
         return _Checksums(identity)
     key = None if keys is None else keys.key(key_name)
     if key is None:
-        # Without a salt the file is not encrypted, and the name of the key is corrupt.
-        error = LockedRun if any(header[-SALT_BYTES:]) else DamagedIndex
+        from quorumlog.log.segments.key_ring import KEY_NAME  # most logs need no key ring
+
+        # Otherwise the header of a file without encryption is corrupt.
+        is_encrypted = any(header[-SALT_BYTES:]) and KEY_NAME.fullmatch(key_name)
+        error = LockedRun if is_encrypted else DamagedIndex
         raise error(f"{path} is encrypted with key {key_name!r}, which is not in the ring")
     return _Cipher(identity, key)
 

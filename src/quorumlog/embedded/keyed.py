@@ -132,7 +132,7 @@ class KeyedLog:
         self._index = new_index(log, store)
         self._index.open()
         # One step, because a short program ends before the thread begins.
-        if self._index.successor is not None:
+        if self._index.successor is not None and self._index.needs_maintenance(monotonic()):
             self._index.maintain(monotonic())
         self.drop_expired()
         self._recent = RecentKeys(log, self._index)

@@ -297,3 +297,14 @@ def test_an_encrypted_index_is_checked_only_with_its_keys(opened, path, tmp_path
     assert log_command("repair", path, "--yes").code == 0
     assert run.exists()
     follow_advice(path, "--keys", keys)
+
+
+def test_corruption_of_the_key_name_and_the_salt_is_not_taken_for_encryption(opened, path):
+    with opened() as store:
+        fill(store)
+    [run] = path.glob("*.run")
+    content = bytearray(run.read_bytes())
+    content[14], content[40] = 0x40, 1
+    run.write_bytes(content)
+    assert [each["severity"] for each in findings(path)] == ["repairable"]
+    follow_advice(path)
