@@ -232,7 +232,8 @@ def test_reflection_finds_services_and_methods() -> None:
             symbols.FindFileContainingSymbol(name)
 
 
-async def test_a_send_to_a_caller_that_has_gone_logs_no_error(cluster, caplog) -> None:
+@pytest.mark.usefixtures("channel")  # for real time, and for our handlers, which filter the log
+async def test_a_send_to_a_caller_that_has_gone_logs_no_error(caplog) -> None:
     """The final status can fail like this too, but only in a race that no test can force."""
     path = "/quorumlog.v1.Log/Consume"
     tasks = asyncio.Queue()
@@ -242,7 +243,6 @@ async def test_a_send_to_a_caller_that_has_gone_logs_no_error(cluster, caplog) -
         tasks.put_nowait(asyncio.current_task())
         await context.write(bytes(MAX_MESSAGE_BYTES))
 
-    GrpcHandlers(cluster.services)
     _, service, name = path.split("/")
     handlers = {name: grpc.unary_stream_rpc_method_handler(write_too_much)}
     server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(service, handlers)])
