@@ -19,11 +19,15 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     ConditionFailed,
+    InvalidArgument,
+    QueryConflict,
     QuorumlogError,
 )
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.appends import MAX_JOINED_BYTES
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import NO_END, QueryCondition, QueryPage, QueryRead
+from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.partition.values import (
     At,
@@ -119,11 +123,27 @@ def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectat
     return PRESENT if message.present else ABSENT
 
 
-def failed_response(error: ConditionFailed | MayBeForgotten) -> quorumlog_pb2.AppendKeyedResponse:
+def query_check_of(request: quorumlog_pb2.AppendKeyedRequest) -> QueryCheck | None:
+    """Raises InvalidArgument."""
+    if not request.HasField("unless"):
+        return None
+    if request.unless.HasField("stop_offset"):
+        raise InvalidArgument("the query of a condition cannot have a stop_offset")
+    return QueryCheck(QueryCondition.of(request.unless))
+
+
+def failed_response(
+    error: ConditionFailed | QueryConflict | MayBeForgotten,
+) -> quorumlog_pb2.AppendKeyedResponse:
     """Tell the client which conditions of a keyed append failed, and the actual values. Not as a
     status, whose details have a limit of 8 KiB."""
     if isinstance(error, MayBeForgotten):
         return quorumlog_pb2.AppendKeyedResponse(may_be_forgotten=True)
+    if isinstance(error, QueryConflict):
+        conflict = quorumlog_pb2.KeyedQueryConflict(
+            cause=error.cause, offset=error.position, key=error.stream, type=error.type
+        )
+        return quorumlog_pb2.AppendKeyedResponse(conflict=conflict)
     failed = [
         quorumlog_pb2.FailedCondition(key=failure.key, actual=failure.actual)
         for failure in error.failed
@@ -166,6 +186,21 @@ def joinable_appends(
     return appends if len(tokens) == 1 else None
 
 
+def joinable_checks(request: quorumlog_pb2.AppendKeyedGroupRequest) -> dict[int, QueryCheck] | None:
+    """The query conditions of the appends in ``request``, by their numbers. None: as above."""
+    checks = {}
+    for number, append in enumerate(request.appends[:]):
+        try:
+            check = query_check_of(append)
+        except InvalidArgument:
+            return None
+        if check is not None:
+            if check.is_large:
+                return None
+            checks[number] = check
+    return checks
+
+
 def set_ack(response: quorumlog_pb2.AppendKeyedResponse, ack: KeyedAck, incarnation: int) -> None:
     """In place, because a copy into the response of a group would take as long again."""
     response.base_offset = ack.base_offset
@@ -175,8 +210,14 @@ def set_ack(response: quorumlog_pb2.AppendKeyedResponse, ack: KeyedAck, incarnat
     response.incarnation = incarnation
 
 
-def key_read_of(request: quorumlog_pb2.ReadKeyRequest) -> KeyRead:
+def key_read_of(request: quorumlog_pb2.ReadKeyRequest) -> KeyRead | QueryRead:
+    """Raises InvalidArgument."""
     reverse = request.reverse
+    if request.HasField("query"):
+        query = request.query
+        items, start, witnesses = QueryCondition.of(query)
+        stop = min(query.stop_offset, NO_END) if query.HasField("stop_offset") else NO_END
+        return QueryRead(items, start, stop, reverse, request.max_records, witnesses)
     version = MAX_VERSION if reverse and not request.HasField("version") else request.version
     return KeyRead(request.key, version, reverse, request.max_records, request.min_offset)
 
@@ -188,7 +229,12 @@ def pages_response(pages: Mapping[int, RecordPage]) -> quorumlog_pb2.ReadKeyResp
     for number, page in pages.items():
         message = response.pages.add()
         message.number, message.has_more = number, page.has_more
-        if page.has_more:
+        if isinstance(page, QueryPage):
+            message.start_offset, message.end_offset = page.start_offset, page.end_offset
+            message.next_offset = page.next_offset
+            if page.deleted_key is not None:
+                message.deleted_key = page.deleted_key
+        elif page.has_more:
             message.end_offset = page.end_offset
         if page.records:
             records, offsets, timestamps_ms, versions = zip(*page.records, strict=True)
@@ -200,6 +246,8 @@ def pages_response(pages: Mapping[int, RecordPage]) -> quorumlog_pb2.ReadKeyResp
 
 
 def read_key_response(page: RecordPage) -> quorumlog_pb2.ReadKeyResponse:
+    if isinstance(page, QueryPage):
+        return pages_response({0: page})
     # `has_stream` tells the client that it can make its next calls on a `ReadKeyStream`.
     response = quorumlog_pb2.ReadKeyResponse(
         has_more=page.has_more, end_offset=page.end_offset, has_stream=True, takes_more=True

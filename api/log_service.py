@@ -38,9 +38,11 @@ from quorumlog.api.convert import (
     draft_of,
     failed_response,
     joinable_appends,
+    joinable_checks,
     key_read_of,
     pages_response,
     produce_response,
+    query_check_of,
     read_key_response,
     set_ack,
     start_of,
@@ -58,6 +60,7 @@ from quorumlog.errors import (
     HistoryLost,
     InvalidArgument,
     InvalidBatch,
+    QueryConflict,
     QuorumlogError,
     RecordIdReused,
     StaleFencingToken,
@@ -453,7 +456,7 @@ class LogService:
         for number, outcome in enumerate(await self._outcomes(keyed, request, admission)):
             if isinstance(outcome, KeyedAck):
                 set_ack(responses[number], outcome, incarnation)
-            elif isinstance(outcome, ConditionFailed | MayBeForgotten):
+            elif isinstance(outcome, ConditionFailed | QueryConflict | MayBeForgotten):
                 responses[number].CopyFrom(failed_response(outcome))
             elif not (isinstance(outcome, Unavailable) or had_no_effect(outcome)):
                 raise outcome
@@ -473,14 +476,15 @@ class LogService:
     ) -> Sequence[GroupedOutcome]:
         """Append together if the form of the appends allows it, and otherwise one by one."""
         appends = joinable_appends(request, self._limits, self._broker.incarnation)
-        if appends is None or _may_have_lost(keyed, request.appends[:]):
+        checks = None if appends is None else joinable_checks(request)
+        if appends is None or checks is None or _may_have_lost(keyed, request.appends[:]):
             order = asyncio.Lock()
             return await gather(
                 *(self._append_keyed(keyed, each, admission, order) for each in request.appends),
                 return_exceptions=True,
             )
         token = request.appends[0].batch.fencing_token
-        return await keyed.append_together(appends, token, admission)
+        return await keyed.append_together(appends, token, admission, checks)
 
     async def _append_alone(
         self,
@@ -490,7 +494,7 @@ class LogService:
     ) -> quorumlog_pb2.AppendKeyedResponse:
         try:
             ack = await self._append_keyed(keyed, request, admission)
-        except (ConditionFailed, MayBeForgotten) as error:
+        except (ConditionFailed, QueryConflict, MayBeForgotten) as error:
             return failed_response(error)
         response = quorumlog_pb2.AppendKeyedResponse()
         set_ack(response, ack, self._broker.incarnation)
@@ -515,6 +519,7 @@ class LogService:
             checkpoint_move_of(request),
             admission,
             order,
+            query_check_of(request),
         )
 
     def _keyed(self, request: _KeyedRequest) -> KeyedPartition:

@@ -4,6 +4,7 @@ It is here, below ``key_index/`` and ``positions/``, because their loops in ``lo
 """
 
 from bisect import bisect_left
+from collections.abc import Mapping
 from struct import Struct
 from typing import Final, NamedTuple, Protocol, overload
 
@@ -11,8 +12,16 @@ from fastcrc.crc64 import xz as crc64
 
 from quorumlog.types import Offset
 
-LABEL_TAGS: Final = {"type": b"t", "correlation-id": b"c", "subject": b"s"}
-"""The headers of events by which the index finds records. The tags are stored."""
+TYPE: Final = "type"
+LABEL_TAGS: Final = {TYPE: b"t", "correlation-id": b"c", "subject": b"s"}
+"""The headers of events by which the index finds records, with the first byte of their labels."""
+
+TAGS: Final = "quorumlog-tags"
+"""The header with the tags of an event, as a JSON array of strings. Each has a label."""
+TAG_LABEL: Final = b"g"
+LIBRARY_KEY: Final = b"events"
+LIBRARY_TAGS: Final = "meta-tags"
+"""The key and the header in which the module for the library eventsourcing stores tags."""
 
 ROW_FIELDS: Final = Struct("<QIQq")
 """A row of a position file (``positions/file.py``), without its checksum."""
@@ -44,11 +53,42 @@ class Entry(NamedTuple):
 
 def label_of(header: str, value: bytes | None) -> bytes | None:
     """The *label* under which the index has the records with ``value`` in this header, or with any
-    value if that is None. Other records may have the same label. None: they are not indexed."""
-    tag = LABEL_TAGS.get(header)
+    value if that is None. For ``TAGS``, the value is one tag. Other records may have the same
+    label. None: they are not indexed."""
+    tag = TAG_LABEL if header == TAGS else LABEL_TAGS.get(header)
     if tag is None or header == "subject":  # readers only ask whether there is a subject
         return tag
     return None if value is None else tag + crc64(value).to_bytes(8)
+
+
+def tags_of(key: bytes | None, headers: Mapping[str, bytes]) -> list[bytes]:
+    """The tags of a record."""
+    value = headers.get(TAGS)
+    if value is None and key == LIBRARY_KEY:
+        value = headers.get(LIBRARY_TAGS)
+    return [] if value is None else tags_in(value)
+
+
+def tags_in(value: bytes) -> list[bytes]:
+    """The tags in a header, in UTF-8. Any producer can write it, so other values have none."""
+    tags = value[2:-2].split(b'","')
+    is_array = len(value) >= 4 and value.startswith(b'["') and value.endswith(b'"]')
+    if is_array and b"\\" not in value and value.count(b'"') == 2 * len(tags):
+        return tags  # as the event store writes most of them
+    import json  # not at the top: an embedded log starts faster without it
+
+    try:
+        parsed = json.loads(value.decode())
+    except (ValueError, RecursionError):
+        return []
+    if not isinstance(parsed, list) or not all(isinstance(each, str) for each in parsed):
+        return []
+    return [each.encode(errors="surrogatepass") for each in parsed]
+
+
+def tag_labels(value: bytes) -> tuple[bytes, ...]:
+    """The labels of the tags in a header, each once."""
+    return tuple(dict.fromkeys([TAG_LABEL + crc64(tag).to_bytes(8) for tag in tags_in(value)]))
 
 
 # -- the rows of an index, which `key_index/runs/` describes ---------------------------------------

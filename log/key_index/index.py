@@ -21,6 +21,9 @@ object. For the erasure, the store also notes the offsets of deleted records. A 
 offsets about which it cannot tell, because compaction had removed records before the index saw
 them.
 
+Release 0.7 indexed records without the labels of their tags. Such batches are *unchecked*, and a
+search for a tag has to scan, until :meth:`KeyIndex.check_tags` has read them once.
+
 The word "index" also means the number of a batch in the log, as in ``covered_index``.
 """
 
@@ -31,10 +34,11 @@ from math import inf
 from operator import attrgetter
 from struct import Struct
 from threading import Lock
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from quorumlog.errors import IndexOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
+from quorumlog.log.format.indexed import TAG_LABEL, TAGS
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
@@ -53,6 +57,9 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import MAX_VERSION, Index, Offset
 
+if TYPE_CHECKING:
+    from quorumlog.log.key_index.queries import Items
+
 T = TypeVar("T")
 
 _log = get_logger(__name__)
@@ -68,6 +75,9 @@ _REPORTED_RECORDS: Final = 100_000
 
 _STEP_BYTES: Final = 256 * 1024
 """One step of a build reads this much of the log."""
+
+_FEW_RECORDS: Final = 32
+"""To read this many candidates costs less than to look for a rarer condition."""
 
 _RETRY_S: Final = 10.0
 """The pause after maintenance has failed, as on a full disk."""
@@ -150,6 +160,8 @@ class KeyIndex:
         self._forget_at_s = -inf
         self._reported_offset = 0
         self._paused_until_s = 0.0
+        self._has_met_tags = False
+        """A record or a search with a tag has come while some batches were unchecked."""
 
     def open(self) -> None:
         """Continue with the store if it belongs to this log, and otherwise clear it. Blocks."""
@@ -326,6 +338,8 @@ class KeyIndex:
         newest_versions: dict[bytes, int] = {}
         for batch in batches:
             self._add(batch, parse, changes, newest_versions)
+        if self._store.unchecked() and any(label[:1] == TAG_LABEL for label in changes.labels):
+            self._has_met_tags = True
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._is_writing = True
@@ -456,6 +470,61 @@ class KeyIndex:
         Blocks. Raises as :meth:`forget_compacted`."""
         with self._advancing:
             self._store.forget_deleted(before_index, with_holes=with_holes)
+
+    # -- tags ----------------------------------------------------------------------------------
+
+    def expect_tags(self) -> None:
+        """Note that a search for a tag is coming."""
+        self._has_met_tags = True
+
+    @property
+    def first_unchecked(self) -> int | None:
+        """The batch with which :meth:`check_tags` has to continue. None: nothing waits for that,
+        so a store without tags never reads its old batches."""
+        unchecked = self._store.unchecked()
+        is_due = self._has_met_tags and not self._is_stopped and self._damage is None
+        return unchecked.start if unchecked and is_due else None
+
+    def needs_tag_check(self, now_s: float) -> bool:
+        """As :meth:`needs_maintenance`, for :meth:`check_tags`."""
+        return now_s >= self._paused_until_s and self.first_unchecked is not None
+
+    def check_tags(self, older: Iterable[Batch] | None = None) -> None:
+        """Read some unchecked batches. If one has a tag, the index has to be built again. Blocks.
+
+        The owner passes the batches from ``first_unchecked`` on if only ``older`` has them.
+
+        Raises:
+            Corrupt, StorageError, LogFenced, Closed
+        """
+        with self._advancing:
+            unchecked, discards = self._store.unchecked(), self.discards
+            if self._is_stopped or self._damage is not None or not unchecked:
+                return
+            try:
+                self._check_tags(unchecked, older)
+            except DamagedIndex as error:
+                self.note_damage(error, discards)
+            except IndexOutOfRange:
+                pass  # they were deleted in the meantime
+
+    def _check_tags(self, unchecked: range, batches: Iterable[Batch] | None) -> None:
+        through = unchecked.start - 1
+        if batches is None:
+            first = self.first_needed(unchecked.start)
+            if first is None:
+                return
+            through = first - 1
+            batches = self._log.slice(first, _STEP_BYTES) if first in unchecked else ()
+        for batch in batches:
+            if batch.header.index >= unchecked.stop:
+                through = unchecked.stop - 1
+                break
+            through = batch.header.last_index
+            records = versions_of(batch)[0] if batch.header.kind is Kind.RECORDS else ()
+            if any(label[:1] == TAG_LABEL for record in records for label in record.labels):
+                raise DamagedIndex(f"an earlier release has indexed batch {through} without tags")
+        self._store.note_checked(through)
 
     # -- maintenance ---------------------------------------------------------------------------
 
@@ -601,19 +670,56 @@ class KeyIndex:
         searched, rest = range(offsets.start, end), range(end, offsets.stop)
         if not searched or (reverse and rest):
             return Found(rest, None)
+        return self.search(selectors, searched, limit, reverse=reverse)
+
+    def search(
+        self, selectors: Sequence[Selector], offsets: range, limit: int, *, reverse: bool
+    ) -> Found:
+        """As :meth:`find`, but as a query for :meth:`ask`, which omits what the index lacks."""
         union: set[int] = set()
         for selector in selectors:
-            searched, found = self._find(selector, searched, limit, reverse)
+            offsets, found = self._find(selector, offsets, limit, reverse)
             if found is None:
-                return Found(searched, None)
+                return Found(offsets, None)
             union.update(found)
-        return Found.among(sorted(union), searched, limit, reverse=reverse)
+        return Found.among(sorted(union), offsets, limit, reverse=reverse)
+
+    def rarest(self, items: "Items", start_offset: int) -> list[Selector] | None:
+        """The selectors of the rarest condition of each item. They select all records that match
+        one of ``items``. None: an item has no condition."""
+        selectors: dict[Selector, None] = {}
+        for item in items:
+            conditions = item.conditions()
+            if not conditions:
+                return None
+            best, best_count = conditions[0], inf
+            for condition in conditions if len(conditions) > 1 else ():
+                count = sum([self._count(selector, start_offset) for selector in condition])
+                if count < best_count:
+                    best, best_count = condition, count
+                if count <= _FEW_RECORDS:
+                    break
+            if best_count:
+                selectors.update(dict.fromkeys(best))
+        return list(selectors)
+
+    def _count(self, selector: Selector, start_offset: int) -> float:
+        if not selector.header:
+            return self._store.count_key(selector.value, start_offset)
+        label = self._label_of(selector)
+        return inf if label is None else self._store.count_label(label, start_offset)
+
+    def _label_of(self, selector: Selector) -> bytes | None:
+        if selector.header == TAGS and self._store.unchecked():
+            self._has_met_tags = True
+            return None
+        return label_of(selector.header, None if selector.is_prefix else selector.value)
 
     def _find(self, selector: Selector, offsets: range, limit: int, reverse: bool) -> Found:
         if not selector.header:
             search = self._store.with_prefix if selector.is_prefix else self._store.with_key
             return search(selector.value, offsets, limit, reverse=reverse)
-        label = label_of(selector.header, None if selector.is_prefix else selector.value)
+        label = self._label_of(selector)
         if label is None:
             return Found(offsets, None)
         return self._store.with_label(label, offsets, limit, reverse=reverse)

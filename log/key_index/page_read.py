@@ -12,6 +12,7 @@ here has a thread, a task or a lock, so the same read serves everywhere:
 ``paging.py`` joins the pages of a longer read.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Hashable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -47,26 +48,54 @@ class EarlierPage(NamedTuple):
     stamp: Hashable
 
 
-class PageRead:
-    """One :class:`KeyRead`. Its methods raise IndexBehind, and the errors of the log.
+class Reading(ABC):
+    """The steps of a read. They raise IndexBehind, and the errors of the log.
 
     Attributes:
         committed: the page is at least as new as this.
         stamp: the ``removal_stamp`` of the index before the last query.
     """
 
-    __slots__ = (
-        "_earlier",
-        "_end_offset",
-        "_entries",
-        "_is_short",
-        "_limit",
-        "_older",
-        "_read",
-        "_recent",
-        "committed",
-        "stamp",
-    )
+    __slots__ = ("_recent", "committed", "stamp")
+
+    _recent: RecentKeys
+    committed: Committed
+    stamp: Hashable
+
+    @abstractmethod
+    def query(self) -> PageReader:
+        """Find the entries of the page, and return the reader for their records."""
+
+    @abstractmethod
+    def finish(self, reader: PageReader) -> RecordPage | None:
+        """The page with what ``reader`` has read. None: query again."""
+
+    @abstractmethod
+    def skip_to(self, offset: int) -> None:
+        """Let the next query omit the records before ``offset``, which cannot be read."""
+
+    def run(self, find: Find) -> RecordPage:
+        """Take all steps. Raises OffsetOutOfRange for a record that only the bucket has."""
+        while True:
+            reader = self.query()
+            try:
+                reader.read_all(find)
+            except OffsetOutOfRange as error:
+                if error.offset >= self._recent.index.start_offset:
+                    raise
+                continue
+            except Corrupt:
+                if not reader.records:  # otherwise the next page raises it
+                    raise
+            page = self.finish(reader)
+            if page is not None:
+                return page
+
+
+class PageRead(Reading):
+    """One :class:`KeyRead`."""
+
+    __slots__ = ("_earlier", "_end_offset", "_entries", "_is_short", "_limit", "_older", "_read")
 
     def __init__(
         self,
@@ -87,25 +116,7 @@ class PageRead:
         self._entries: Sequence[Entry] = ()
         self._end_offset = 0
 
-    def run(self, find: Find) -> RecordPage:
-        """Take all steps. Raises OffsetOutOfRange for a record that only the bucket has."""
-        while True:
-            reader = self.query()
-            try:
-                reader.read_all(find)
-            except OffsetOutOfRange as error:
-                if error.offset >= self._recent.index.start_offset:
-                    raise
-                continue
-            except Corrupt:
-                if not reader.records:  # otherwise the next page raises it
-                    raise
-            page = self.finish(reader)
-            if page is not None:
-                return page
-
     def query(self) -> PageReader:
-        """Find the entries of the page, and return the reader for their records."""
         index, earlier = self._recent.index, self._earlier
         while True:
             stamp = self.stamp = index.removal_stamp
@@ -141,7 +152,6 @@ class PageRead:
         return find(version, 1, reverse=False) == entries[:1]
 
     def finish(self, reader: PageReader) -> RecordPage | None:
-        """The page with what ``reader`` has read. None: query again."""
         entries, records, count = self._entries, reader.records, reader.count
         has_more = count < len(entries) or len(self._older) + count == self._limit
         if len(records) < count:
@@ -165,7 +175,6 @@ class PageRead:
         return self.stamp == index.removal_stamp
 
     def skip_to(self, offset: int) -> None:
-        """Let the next query omit the records before ``offset``, which cannot be read."""
         self._read = self._read._replace(min_offset=max(self._read.min_offset, offset))
         self._earlier = None
 

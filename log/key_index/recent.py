@@ -15,7 +15,8 @@ log, by which Raft removes batches that were never committed.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -24,7 +25,9 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex, check_not_compacted
-from quorumlog.log.key_index.store import Entry
+from quorumlog.log.key_index.queries import Items
+from quorumlog.log.key_index.recent_matches import matching
+from quorumlog.log.key_index.store import Entry, Found
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.reading.readable import ReadableLog
@@ -41,6 +44,8 @@ _RECORDS_PER_BATCH: Final = 8
 """To read a batch takes as long as to add this number of records."""
 _DROPS_PER_RECORD: Final = 8
 """To add a record takes as long as to drop this number."""
+
+_MAX_DELETIONS: Final = 1000
 
 _VERSION: Final = attrgetter("version")
 _OFFSET: Final = attrgetter("offset")
@@ -94,6 +99,13 @@ class RecentKeys:
         and so do the versions after the tombstone."""
         self._record_ids: dict[bytes, Offset] = {}
         """The records with an id in ``_batches``."""
+        self._labels: dict[bytes, list[Offset]] = {}
+        """The records with each label in ``_batches``."""
+        self._deletions: deque[tuple[int, int, int]] = deque(maxlen=_MAX_DELETIONS)
+        """The index, the offset and the hash of the key of the newest tombstones and truncations,
+        also of those that the index has by now."""
+        self._skipped = 0, 0
+        """The index of the last batch that was never added, and at least the offset after it."""
         self._truncated_index = Index(0)
         """The newest known batch that truncates a key."""
         self._prepared: PreparedBatch | None = None
@@ -146,7 +158,8 @@ class RecentKeys:
         # Without a call in between, so that a signal handler cannot leave this half done.
         # `entries` relies on the order.
         self._known_index = self._released_index = self._truncated_index = none
-        self._batches, self._entries, self._record_ids = {}, {}, {}
+        self._batches, self._entries, self._record_ids, self._labels = {}, {}, {}, {}
+        self._deletions.clear()
 
     def follow(self) -> None:
         """Make the recent batches those between the end of the index and the end of the log. Raises
@@ -170,6 +183,8 @@ class RecentKeys:
             # The next batches are only in object storage, from where the index has to get them.
             self.reset()
             raise IndexBehind
+        if first - 1 > self._known_index:
+            self._skipped = first - 1, self.log.end_offset
         self._known_index = Index(first - 1)
         while self._known_index < last_index:
             if last_index - self._known_index > self._max_gap:
@@ -193,7 +208,7 @@ class RecentKeys:
             if not self._batches:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
-            self._add_records(header.base_offset, records, assigned)
+            self._add_records(header, records, assigned)
         elif header.kind is Kind.COMMAND and (truncation := truncation_of(batch.body)) is not None:
             newest = self.newest(truncation.key, {})
             if newest is not None and newest.offset < truncation.before_offset:
@@ -201,6 +216,7 @@ class RecentKeys:
                 self.reset()
                 raise IndexBehind
             self._truncated_index = header.index
+            self._deletions.append((header.index, header.base_offset, hash(truncation.key)))
         # A gap, which replaces batches that compaction has removed, covers several indexes.
         self._known_index = Index(header.index + header.index_count - 1)
 
@@ -217,11 +233,12 @@ class RecentKeys:
         return versions
 
     def _add_records(
-        self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]
+        self, header: BatchHeader, records: Sequence[KeyedRecord], versions: Sequence[int]
     ) -> None:
-        """Add the records of one batch to ``_entries`` and ``_record_ids``."""
+        """Add the records of one batch to ``_entries``, ``_record_ids`` and ``_labels``."""
+        base_offset = header.base_offset
         for record, version in zip(records, versions, strict=True):
-            delta, key, is_tombstone, record_id, _ = record
+            delta, key, is_tombstone, record_id, labels = record
             offset = Offset(base_offset + delta)
             entry = Entry(version, offset, is_tombstone)
             entries = self._entries.get(key)
@@ -234,6 +251,14 @@ class RecentKeys:
                 entries.append(entry)
             if record_id:
                 self._record_ids[record_id] = offset
+            if is_tombstone:
+                self._deletions.append((header.index, offset, hash(key)))
+            for label in labels:
+                offsets = self._labels.get(label)
+                if offsets is None:
+                    self._labels[label] = [offset]
+                elif offsets[-1] < offset:
+                    offsets.append(offset)
 
     def _release(self, covered_index: Index) -> None:
         """Forget the batches that are in the index now."""
@@ -250,6 +275,11 @@ class RecentKeys:
         }
         self._record_ids = {
             record_id: offset for record_id, offset in self._record_ids.items() if offset >= first
+        }
+        self._labels = {
+            label: offsets[bisect_left(offsets, first) :]
+            for label, offsets in self._labels.items()
+            if offsets[-1] >= first
         }
         self._released_index = covered_index
 
@@ -316,6 +346,38 @@ class RecentKeys:
         oldest = self.index.entries(key, 0, 1)
         return bool(oldest) and oldest[0].offset <= offset
 
+    def may_match(self, items: Items, start: int) -> bool:
+        """Whether a record from the offset ``start`` on may match. It reads no record."""
+        offsets = range(start, self.log.end_offset)
+        if not offsets:
+            return False
+        if matching(items, self._labels, self._entries, offsets, 1, reverse=False):
+            return True
+        if self.is_recent(start):
+            return False
+        return self._indexed(items, offsets, 1, reverse=False).offsets != []
+
+    def may_have_deleted(self, keys: Iterable[bytes], start: int, after_index: int) -> bool:
+        """Whether a batch after ``after_index`` may have deleted records of ``keys``, unless it
+        comes before the record at the offset ``start - 1``."""
+        deletions, (skipped_index, skipped_offset) = self._deletions, self._skipped
+        if len(deletions) == _MAX_DELETIONS and deletions[0][0] > skipped_index:
+            skipped_index, skipped_offset, _ = deletions[0]
+        if after_index < skipped_index and start <= skipped_offset:
+            return True
+        deleted = set()
+        for index, offset, key_hash in reversed(deletions):
+            if index <= after_index or offset < start:
+                break
+            deleted.add(key_hash)
+        return bool(deleted) and not deleted.isdisjoint(map(hash, keys))
+
+    def _indexed(self, items: Items, offsets: range, limit: int, *, reverse: bool) -> Found:
+        selectors = self.index.rarest(items, offsets.start)
+        if selectors is None:
+            return Found(offsets, None)
+        return self.index.search(selectors, offsets, limit, reverse=reverse)
+
     # -- queries of committed records --------------------------------------------------------------
 
     def versions_of(self, batch: Batch) -> tuple[Sequence[KeyedRecord], Sequence[int]]:
@@ -327,6 +389,29 @@ class RecentKeys:
             if header is batch.header:
                 return records, versions
         return versions_of(batch)
+
+    def candidates(
+        self, committed: Committed, items: Items, offsets: range, limit: int, *, reverse: bool
+    ) -> Found:
+        """Search committed ``offsets`` for up to ``limit`` records that may match. Raises
+        IndexBehind."""
+        index, last_index = self.index, committed.last_index
+        search = partial(self._indexed, items, offsets, limit, reverse=reverse)
+        if index.covered_index >= last_index:
+            return index.ask(search, last_index)
+        # First, because the owner drops only what the index has by then.
+        labels, resets = self._labels, self._resets
+        keys = {item.key for item in items if item.key is not None}
+        entries = {key: self._committed_entries(key, last_index) for key in keys}
+        if self._known_index < last_index or self._labels is not labels:
+            raise IndexBehind
+        recent = matching(items, labels, entries, offsets, limit, reverse=reverse)
+        searched, found = self.ask(search)
+        if resets != self._resets:
+            raise IndexBehind
+        if found is None:
+            return Found(searched, None)
+        return Found.among(sorted(recent.union(found)), searched, limit, reverse=reverse)
 
     def entries(
         self,

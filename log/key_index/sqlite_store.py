@@ -300,6 +300,18 @@ class SqliteKeyStore:
     def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         return Found(offsets, None)
 
+    def count_label(self, label: bytes, start_offset: int) -> int:
+        return len(ALL_OFFSETS)
+
+    def count_key(self, key: bytes, start_offset: int) -> int:
+        return len(ALL_OFFSETS)
+
+    def unchecked(self) -> range:
+        return range(0)
+
+    def note_checked(self, through_index: int) -> None:
+        """It has no labels at all."""
+
     def write(self, changes: Changes, covered: Covered) -> None:
         rows = [
             (key, entry.version, _place_of(key, entry.version, entry.offset, entry.is_tombstone))

@@ -188,6 +188,24 @@ class KeyStore(Protocol):
         """As :meth:`with_label`, for the records of ``key``."""
         ...
 
+    def count_label(self, label: bytes, start_offset: int) -> int:
+        """At least the number of records with this label from ``start_offset`` on, and about that.
+        It takes no longer for a frequent label than for a rare one."""
+        ...
+
+    def count_key(self, key: bytes, start_offset: int) -> int:
+        """As :meth:`count_label`, for the records of ``key``."""
+        ...
+
+    def unchecked(self) -> range:
+        """The batches that a release without tags may have written, so that the labels of their
+        tags would be missing. It does not block."""
+        ...
+
+    def note_checked(self, through_index: int) -> None:
+        """Remove the batches through this one from :meth:`unchecked`: they have no tags."""
+        ...
+
     def write(self, changes: Changes, covered: Covered) -> None:
         """An entry replaces those of its key with the same or a higher version. The versions of a
         key begin again when all its records were deleted."""
@@ -355,6 +373,20 @@ class MemoryKeyStore:
 
     def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         return Found.among(self._key_offsets.get(key, ()), offsets, limit, reverse=reverse)
+
+    def count_label(self, label: bytes, start_offset: int) -> int:
+        offsets = self._labels.get(label, ())
+        return len(offsets) - bisect_left(offsets, start_offset)
+
+    def count_key(self, key: bytes, start_offset: int) -> int:
+        offsets = self._key_offsets.get(key, ())
+        return len(offsets) - bisect_left(offsets, start_offset)
+
+    def unchecked(self) -> range:
+        return range(0)
+
+    def note_checked(self, through_index: int) -> None:
+        """No other release has written this store."""
 
     def write(self, changes: Changes, covered: Covered) -> None:
         if changes.tracks_deleted and not self._tracks_deleted:

@@ -23,7 +23,7 @@ ADDED_FIELDS: Final = {
     "ImportedLogs": ["tables", "left_out"],
     "LoadedStream": ["_newest"],
     "LogConfig": ["is_segment_full"],
-    "NewEvent": ["timestamp"],
+    "NewEvent": ["timestamp", "tags"],
     "NodeBackup": ["left_out", "missing"],
     "NodeConfig": [
         "compaction_bytes_s disk_reserve_bytes gossip_advertise stream_port tls_ca tls_cert "

@@ -35,6 +35,7 @@
     │   ├── WrongExpectedOffset    the log does not end at the expected offset
     │   ├── ConditionFailed        keys are not at the expected versions: lists all of them
     │   ├── WrongExpectedVersion   the same for the streams of an event store
+    │   ├── QueryConflict          an event matches the query of an append's condition
     │   └── ComparisonFailed       the same for the keys of a table
     ├── RevisionCompacted          a watch would miss changes: has the oldest complete revision
     ├── TableFull                  a table has reached its size limit
@@ -676,6 +677,39 @@ class WrongExpectedVersion(Conflict):
 
     def details(self) -> dict[str, str]:
         return {"failed": _json(self.failed, ensure_ascii=False)}
+
+
+class QueryConflict(Conflict):
+    """The condition ``unless`` of an append is not met. Nothing was appended. Load the query and
+    decide again, or let ``EventStore.decide`` do that.
+
+    Attributes:
+        cause: ``appended``: an event matches. ``deleted``: a loaded event was deleted since.
+            ``expired``: retention has removed events that might match. ``unreached``: the store has
+            never had the position of the condition, as after a restore.
+        position, stream, type: those of the event, as far as they are known. With the last two
+            causes, ``position`` is that of the condition.
+    """
+
+    reason = "QUERY_CONFLICT"
+
+    def __init__(self, cause: str, position: int, stream: str = "", type: str = "") -> None:
+        self.cause = cause
+        self.position = position
+        self.stream = stream
+        self.type = type
+        event = f"at position {position}" + (f" in stream {stream!r}" if stream else "")
+        after = f"after position {position}" if position >= 0 else "from the beginning"
+        what = {
+            "appended": f"the event of type {type!r} {event} matches the condition",
+            "deleted": f"the loaded event {event} was deleted",
+            "expired": f"the condition needs all events {after}, but retention has removed some",
+        }.get(cause, f"the condition begins {after}, which this store has not reached")
+        super().__init__(f"{what}: load the query, and decide again from its events")
+
+    def details(self) -> dict[str, str]:
+        position = str(self.position)
+        return {"cause": self.cause, "position": position, "stream": self.stream, "type": self.type}
 
 
 def _json(value: object, *, ensure_ascii: bool = True) -> str:

@@ -41,6 +41,7 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.embedded.coder import Coder
 from quorumlog.eventstore.aggregates.api import Aggregates, AsyncAggregates
 from quorumlog.eventstore.event_types import EventTypes
+from quorumlog.eventstore.queries import Fold, LoadedQuery, Query
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
 from quorumlog.log.backup.log_copy import CopiedLog
@@ -88,12 +89,14 @@ __all__ = [
     "Election",
     "EventTypes",
     "Finding",
+    "Fold",
     "Group",
     "GroupConsumer",
     "Identity",
     "KeyRing",
     "KeyStore",
     "Kind",
+    "LoadedQuery",
     "Lock",
     "MaintenanceReport",
     "MetaData",
@@ -103,6 +106,7 @@ __all__ = [
     "Page",
     "Permissions",
     "Producer",
+    "Query",
     "Queue",
     "ReaderServices",
     "RecordBatch",

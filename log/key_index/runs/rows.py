@@ -8,9 +8,13 @@ ID       a record id               the offset of its newest record
 LABEL    a label                   the offsets of its records
 REMOVED  a page of 1,024 offsets   a bit for each record that compaction has removed
 DELETED  an offset                 the batch that has deleted it, see ``may_have_deleted``
+CHECKED  (one row)                 the start and stop of ``unchecked``, and the last batch
 =======  ========================  ==============================================================
 
 Rows of removed records stay until a *purge*, a merge that includes the oldest run.
+
+Release 0.7 makes no labels for tags. It does not renew the CHECKED row, and its purge drops it. So
+that row tells which batches it has added.
 """
 
 from bisect import bisect_left
@@ -28,6 +32,7 @@ from quorumlog.log.key_index.runs import histories
 from quorumlog.log.key_index.runs.run import Pieces, Value, numbers_of, pieces_of, value_of
 from quorumlog.log.key_index.store import NOTHING_COVERED, Covered
 
+CHECKED: Final = b"t"
 DELETED: Final = b"d"
 LABEL: Final = b"l"
 REMOVED: Final = b"r"
@@ -153,6 +158,8 @@ def purge(
     if kind == LABEL:
         return _kept_offsets(oldest_first, state.start_offset, removed)
     value = cast("bytes", oldest_first[-1])
+    if kind == CHECKED:
+        return value
     number = numbers_of(value)[0]
     if kind == ID:
         return value if number >= state.start_offset and number not in removed else b""

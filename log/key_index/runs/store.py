@@ -10,10 +10,12 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import StorageError
+from quorumlog.log.format.indexed import Numbers
 from quorumlog.log.format.loops import key_index
 from quorumlog.log.key_index.runs import histories, rows
 from quorumlog.log.key_index.runs.layers import Layers, Memory, View
 from quorumlog.log.key_index.runs.rows import (
+    CHECKED,
     DELETED,
     ID,
     KEY,
@@ -68,9 +70,11 @@ class RunKeyStore:
         self._read = self._layers.read
         self._flush_at_s: float | None = None
         self._purge_at_s = -inf
+        self._unchecked = range(0)
 
     def open(self, keys: "KeyRing | None") -> None:
         self._layers.open(keys)
+        self._unchecked = self._read(_unchecked_in)
 
     def covered(self) -> Covered:
         return self._layers.view.state.covered
@@ -113,12 +117,11 @@ class RunKeyStore:
     def with_label(self, label: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         def query(view: View) -> list[int]:
             found: list[int] = []
-            values = list(view.values(name_of(LABEL, label)))
-            for numbers in map(numbers_of, values if reverse else reversed(values)):
+            layers = _offsets_from(view, label, offsets.start)
+            for numbers in layers if reverse else reversed(layers):
                 missing = limit - len(found)
                 if missing and numbers[0] < offsets.stop:
-                    end = bisect_left(numbers, offsets.stop)
-                    wanted = range(bisect_left(numbers, offsets.start, hi=end), end)
+                    wanted = _places_of(numbers, offsets)
                     wanted = wanted[-missing:] if reverse else wanted[:missing]
                     found += numbers[wanted.start : wanted.stop]
             return sorted(found)
@@ -132,6 +135,24 @@ class RunKeyStore:
     def with_key(self, key: bytes, offsets: range, limit: int, *, reverse: bool) -> Found:
         name = name_of(KEY, key)
         return self._read(lambda view: _with_key(view, name, offsets, limit, reverse))
+
+    def count_label(self, label: bytes, start_offset: int) -> int:
+        return self._read(lambda view: sum(map(len, _offsets_from(view, label, start_offset))))
+
+    def count_key(self, key: bytes, start_offset: int) -> int:
+        def query(view: View) -> int:
+            # A search of the records before `counted_end` is a scan.
+            count = max(view.state.counted_end - start_offset, 0)
+            for numbers in map(numbers_of, view.values(name_of(KEY, key))):
+                count += len(numbers) // 2 - 1
+                if len(numbers) > 2 and numbers[3] >> 1 <= start_offset:
+                    break
+            return count
+
+        return self._read(query)
+
+    def unchecked(self) -> range:
+        return self._unchecked
 
     def may_have_deleted(self, offsets: range) -> bool:
         names = rows.numbered(DELETED, offsets.start), rows.numbered(DELETED, offsets.stop)
@@ -156,7 +177,14 @@ class RunKeyStore:
         new = _rows_of(changes)
         if changes.first_versions:
             new |= self._read(lambda view: _deletions(view, new, changes, state))
+        new[CHECKED] = _checked_row(self._unchecked, covered)
         self._layers.add(new, state)
+
+    def note_checked(self, through_index: int) -> None:
+        state, before = self._layers.view.state, self._unchecked
+        unchecked = range(max(before.start, through_index + 1), before.stop)
+        self._layers.add({CHECKED: _checked_row(unchecked, state.covered)}, state)
+        self._unchecked = unchecked
 
     def forget_compacted(self, removals: Removals) -> None:
         removed = RemovedOffsets()
@@ -223,6 +251,7 @@ class RunKeyStore:
 
     def clear(self) -> None:
         self._layers.clear()
+        self._unchecked = range(0)
 
     def close(self) -> None:
         try:
@@ -237,6 +266,36 @@ def _leave_event_loop() -> None:
     """A search of a range can take long, even if it needs no disk."""
     if not may_block():
         raise WouldBlock
+
+
+def _checked_row(unchecked: range, covered: Covered) -> bytes:
+    return value_of((unchecked.start, unchecked.stop, covered.last_index))
+
+
+def _unchecked_in(view: View) -> range:
+    start, stop, last_index = numbers_of(next(iter(view.values(CHECKED)), value_of((0, 0, 0))))[:]
+    covered_index = view.state.covered.last_index
+    if last_index == covered_index:
+        return range(start, stop)
+    return range(start if start < stop else last_index + 1, covered_index + 1)
+
+
+def _offsets_from(view: View, label: bytes, start_offset: int) -> list[Numbers]:
+    """The offsets of ``label`` in each layer, newest first, without older layers than necessary."""
+    layers = []
+    for numbers in map(numbers_of, view.values(name_of(LABEL, label))):
+        if start_offset and numbers[len(numbers) - 1] < start_offset:
+            break
+        layers.append(numbers)
+    return layers
+
+
+def _places_of(numbers: Numbers, offsets: range) -> range:
+    """Where ``offsets`` are in ``numbers``. A search of a long value reads a page in each step."""
+    end = len(numbers)
+    if numbers[end - 1] >= offsets.stop:
+        end = bisect_left(numbers, offsets.stop)
+    return range(bisect_left(numbers, offsets.start, hi=end) if offsets.start else 0, end)
 
 
 def _offset_of(view: View, record_id: bytes) -> Offset | None:

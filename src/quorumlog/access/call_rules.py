@@ -237,6 +237,8 @@ def _append(request: Any) -> Iterator[Need]:
     yield WRITE, STORED, request.topic
     if request.HasField("checkpoint"):
         yield from _checkpoint_move(request.topic, request.checkpoint)
+    if request.HasField("unless"):  # a conflict tells which events exist
+        yield READ, STORED, request.topic
 
 
 def _appends(request: Any) -> Iterator[Need]:
@@ -244,6 +246,8 @@ def _appends(request: Any) -> Iterator[Need]:
     for append in request.appends[:]:
         if append.HasField("checkpoint"):
             yield from _checkpoint_move(request.topic, append.checkpoint)
+        if append.HasField("unless"):
+            yield READ, STORED, request.topic
 
 
 def _checkpoint_move(topic: str, move: Any) -> Sequence[Need]:

@@ -47,6 +47,7 @@ from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryRead
 from quorumlog.metadata._pb import metadata_pb2
 from quorumlog.metadata.levels import LEVEL_0_4, too_low
 from quorumlog.metadata.model import PartitionInfo, Topic
@@ -554,7 +555,7 @@ class Broker:
         topic: str,
         partition: int,
         topic_id: TopicId,
-        read: KeyRead,
+        read: KeyRead | QueryRead,
         seen_offsets: Sequence[int],
     ) -> RecordPage:
         """As ``KeyedPartition.read``, from memory and in any thread. Only a node without a network

@@ -33,8 +33,10 @@ from quorumlog.errors import (
     FailedCondition,
     FailedOffset,
     InvalidArgument,
+    NodeTooOld,
     OutcomeUnknown,
     PermissionDenied,
+    QueryConflict,
     QuorumlogError,
     RecordIdReused,
     StaleFencingToken,
@@ -142,7 +144,7 @@ class AppendCalls:
                     if record_id:
                         doubt.refused()
                     raise
-                is_refused = bool(response.failed) or response.HasField("actual_checkpoint")
+                is_refused = _is_refused(response)
                 if response.may_be_forgotten:
                     raise forgotten_outcome(". If it is still needed, append it with new ids")
                 if doubt.exists and is_refused and not (record_id and doubt.is_fenced):
@@ -212,9 +214,13 @@ async def _send_all(
         doubt.exists = doubt.exists or not doubt.is_fenced
         raise
     except PermissionDenied as error:
-        if error.operation != "delete":
+        if error.operation not in ("delete", "read"):
             raise
-        return [None] * len(requests)  # only the tombstones among them are denied
+        return [None] * len(requests)  # only the tombstones or queries among them are denied
+    except NodeTooOld:
+        if not any(request.HasField("unless") for request in requests):
+            raise
+        return [None] * len(requests)
     return [response.responses.get(number) for number in range(len(requests))]
 
 
@@ -242,9 +248,17 @@ def _append_request(
     return request
 
 
+def _is_refused(response: pb.AppendKeyedResponse) -> bool:
+    has = response.HasField
+    return bool(response.failed) or has("actual_checkpoint") or has("conflict")
+
+
 def _refusal(
     request: pb.AppendKeyedRequest, response: pb.AppendKeyedResponse, conditions: ExpectedVersions
-) -> ConditionFailed:
+) -> ConditionFailed | QueryConflict:
+    if response.HasField("conflict"):
+        found = response.conflict
+        return QueryConflict(found.cause, found.offset, found.key, found.type)
     checkpoint = FailedOffset(request.checkpoint.start, response.actual_checkpoint)
     end = FailedOffset(request.expected_end, response.actual_end)
     return ConditionFailed(

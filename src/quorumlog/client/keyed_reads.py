@@ -1,4 +1,4 @@
-"""Reads one page of a key's records from the leader of a partition.
+"""Reads one page of the records of a key, or of a query, from the leader of a partition.
 
 Concurrent reads in one partition share a call. A read joins only a call that is not sent yet, so it
 sees every append that was acknowledged before it began. They share it through the hint
@@ -17,6 +17,7 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.call_groups import CallGroups, Resuming
@@ -34,6 +35,7 @@ _READ_WAIT_S: Final = 0.005
 _FIRST_READS: Final = 16
 """With all reads in one call, the client and the node would wait for each other in turn."""
 _MAX_OLDER_LEADERS: Final = 1000
+_NO_QUERIES: Final = "queries need newer nodes: upgrade every node to release 0.8 or later"
 
 _Target = tuple[str, int, TopicId]
 """A topic, a partition and the id of the topic."""
@@ -65,26 +67,35 @@ class ReadCalls:
         topic: str,
         partition: int,
         topic_id: TopicId,
-        read: KeyRead,
+        read: KeyRead | QueryRead,
         seen_offsets: Sequence[int] = (),
     ) -> RecordPage:
         """Raises HistoryLost if the partition has lost one of ``seen_offsets``."""
         request = pb.ReadKeyRequest()
         request.topic, request.partition = topic, partition
-        request.key, request.version, request.reverse, request.max_records, request.min_offset = (
-            read
-        )
+        if isinstance(read, KeyRead):
+            key, request.version, request.reverse, request.max_records, request.min_offset = read
+            request.key, size_bytes = key, len(key)
+        else:
+            QueryCondition(read.items, read.start, read.witnesses).add_to(request.query)
+            request.query.stop_offset = read.stop
+            request.reverse, request.max_records = read.reverse, read.max_records
+            size_bytes = request.ByteSize()
         request.seen_offsets.extend(seen_offsets)
         target = topic, partition, topic_id
         try:
             if is_in_loop() and target not in self._older_leaders:
-                return await self._groups.send(target, request, len(read.key))
+                return await self._groups.send(target, request, size_bytes)
             return self._page_in(target, await self._send(target, request))
         except InvalidArgument as error:
             if not is_too_large(error, read.max_records):
                 raise
         shorter = read._replace(max_records=FITTING_PAGE)
         return await self.read(topic, partition, topic_id, shorter, seen_offsets)
+
+    async def require_queries(self, topic: str) -> None:
+        """Raise NodeTooOld if a node might ignore a query. Later ones refuse it by themselves."""
+        await self._leader_calls.require_level_0_3(topic, self._timeout_s, _NO_QUERIES)
 
     async def read_id(
         self, topic: str, partition: int, topic_id: TopicId, record_id: bytes
@@ -135,6 +146,8 @@ class ReadCalls:
             if len(self._older_leaders) >= _MAX_OLDER_LEADERS:
                 self._older_leaders.clear()
             self._older_leaders.add(target)
+        if response.pages:
+            return _shared_page(response.pages[0])  # that of a query
         records = [
             (each.record, each.offset, each.timestamp_ms, each.version)
             for each in response.records[:]
@@ -149,4 +162,10 @@ def is_too_large(error: InvalidArgument, count: int) -> bool:
 
 def _shared_page(page: pb.KeyedPage) -> RecordPage:
     columns = page.records[:], page.offsets[:], page.timestamps_ms[:], page.versions[:]
-    return RecordPage(list(zip(*columns, strict=True)), page.has_more, page.end_offset)
+    records = list(zip(*columns, strict=True))
+    if not page.HasField("next_offset"):
+        return RecordPage(records, page.has_more, page.end_offset)
+    deleted_key = page.deleted_key if page.HasField("deleted_key") else None
+    return QueryPage(
+        records, page.has_more, page.end_offset, page.start_offset, page.next_offset, deleted_key
+    )

@@ -39,6 +39,7 @@ from quorumlog.runtime.tasks import start_task
 if TYPE_CHECKING:
     from quorumlog.client.direct_calls import DirectSocket, Outcome
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.log.key_index.queries import QueryRead
     from quorumlog.protocol.topic_id import TopicId
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
@@ -241,7 +242,12 @@ class LocalConnector(AddressedConnector):
         return response_type.FromString(outcome)
 
     def read_key_now(
-        self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
+        self,
+        topic: str,
+        partition: int,
+        topic_id: "TopicId",
+        read: "KeyRead | QueryRead",
+        seen: Sequence[int],
     ) -> "RecordPage | None":
         link = self._link
         if link is None or link.read_key_now is None:

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 if TYPE_CHECKING:
     from quorumlog.client.known_store import KnownStore
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.log.key_index.queries import QueryRead
     from quorumlog.protocol.topic_id import TopicId
     from quorumlog.runtime.loop_thread import LoopThread
     from quorumlog.runtime.system import PathArgument
@@ -23,7 +24,9 @@ if TYPE_CHECKING:
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
 
-ReadKeyNow = Callable[[str, int, "TopicId", "KeyRead", Sequence[int]], "RecordPage | None"]
+ReadKeyNow = Callable[
+    [str, int, "TopicId", "KeyRead | QueryRead", Sequence[int]], "RecordPage | None"
+]
 """As :meth:`AddressedConnector.read_key_now`."""
 
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
@@ -166,7 +169,12 @@ class AddressedConnector:
     """Implements ``client.backup``. That needs the code of a node, which no client imports."""
 
     def read_key_now(
-        self, topic: str, partition: int, topic_id: "TopicId", read: "KeyRead", seen: Sequence[int]
+        self,
+        topic: str,
+        partition: int,
+        topic_id: "TopicId",
+        read: "KeyRead | QueryRead",
+        seen: Sequence[int],
     ) -> "RecordPage | None":
         """Answer ``read`` in the calling thread, from the memory of a node in this process. None:
         it has to be sent. Raises HistoryLost if one of the offsets ``seen`` is lost."""

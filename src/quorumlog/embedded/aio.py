@@ -87,6 +87,7 @@ if TYPE_CHECKING:
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 
 T = TypeVar("T")
 _Read = Callable[[int | str | None], AsyncIterator[Any]]
@@ -286,16 +287,22 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         return (await self._append(body, count, expected_end, conditions)).appended
 
     async def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: "QueryCondition | None" = None,
     ) -> Receipt:
         """Append the records of an event store. Its log has no codec, so they are not encoded."""
         self._log._require_keyed()
         body, count = self._log._drafter.joined(records)
-        done = await self._append(body, count, None, conditions)
+        done = await self._append(body, count, None, conditions, unless)
         return Receipt(done.appended, records, done.timestamp_ms)
 
     async def _read_page(self, read: "KeyRead") -> "RecordPage":
         return await self._run_read(partial(self._log._read_page, read))
+
+    async def _read_query(self, read: "QueryRead") -> "QueryPage":
+        return await self._run_read(partial(self._log._read_query, read))
 
     async def _read_id(self, record_id: bytes) -> "RecordPage":
         return await self._run_read(partial(self._log._read_id, record_id))
@@ -550,12 +557,13 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         count: int,
         expected_end: int | None,
         conditions: ExpectedVersions | None = None,
+        unless: "QueryCondition | None" = None,
     ) -> "Ticket | KeyedAppend":
         """Append ``count`` encoded records, and return the result when they are durable."""
         self._check_loop()
         drafter = self._log._drafter
         if not drafter.is_compressed:
-            append = await self._enter(drafter.draft(body, count), expected_end, conditions)
+            append = await self._enter(drafter.draft(body, count), expected_end, conditions, unless)
         else:
             async with self._turn:
                 self._check_open()
@@ -563,18 +571,25 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
                     draft = drafter.draft(body, count)
                 else:
                     draft = await self._executors.compress.run(lambda: drafter.draft(body, count))
-                append = await self._enter(draft, expected_end, conditions)
+                append = await self._enter(draft, expected_end, conditions, unless)
         return await append.outcome
 
     async def _enter(
-        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
+        self,
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions | None,
+        unless: "QueryCondition | None" = None,
     ) -> _Append:
         """Append ``draft`` in memory once ``max_waiting_bytes`` allows it; a flush writes it."""
         size_bytes = HEADER_SIZE + len(draft.body)
         await self._waiting_bytes.acquire(size_bytes)
         try:
             self._check_open()
-            state = self._submit(draft, expected_end, conditions)
+            if unless is None:
+                state = self._submit(draft, expected_end, conditions)
+            else:
+                state = self._log._require_keyed().enqueue(draft, expected_end, conditions, unless)
         except BaseException:
             self._waiting_bytes.release(size_bytes)
             raise

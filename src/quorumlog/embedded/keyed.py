@@ -11,7 +11,7 @@ An append takes one of three ways:
 - Other threads wait until the running flush ends. One of them then carries out all their appends.
 - The tasks of an ``AsyncLog`` call ``enqueue``, and its flush thread calls ``append_all``.
 
-In the last two ways, appends that have no key in common become one batch, which is cheaper. If that
+In the last two ways, independent appends become one batch, which is cheaper. If that
 is not possible, each gets its own batch, and they still share one flush.
 
 A *draft* is an encoded batch that has no offsets yet. ``GroupCommit.submit`` checks its conditions,
@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from functools import partial
 from threading import Lock, get_ident, main_thread
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
@@ -33,6 +33,7 @@ from quorumlog.errors import (
     Closed,
     ConditionFailed,
     OffsetOutOfRange,
+    QueryConflict,
     QuorumlogError,
     StorageError,
 )
@@ -41,8 +42,11 @@ from quorumlog.log.key_index.appends import MAX_JOINED_BYTES, KeyedAppends, Know
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
-from quorumlog.log.key_index.page_read import IdRead, PageRead, StartMoved, present_keys
+from quorumlog.log.key_index.page_read import IdRead, PageRead, Reading, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
+from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
+from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
@@ -84,7 +88,15 @@ _NOTHING: Final = Appended(Offset(0), ())
 _ATTEMPTS: Final = 5
 """How often a call is tried. In between, the index advances, or is built again."""
 
-_NOT_JOINED: Final = (ConditionFailed, KnownRecordId, NotIndependent, IndexBehind, StorageError)
+_NOT_JOINED: Final = (
+    ConditionFailed,
+    QueryConflict,
+    KnownRecordId,
+    NotIndependent,
+    ReadNeeded,
+    IndexBehind,
+    StorageError,
+)
 """After these errors of a joined batch, the appends are tried one by one. So each gets its own
 result."""
 
@@ -101,10 +113,15 @@ class KeyedAppend:
     draft: Draft
     expected_end: int | None
     conditions: ExpectedVersions | None
+    query: QueryCheck | None = None
     is_done: bool = False
     error: BaseException | None = None
     appended: Appended = _NOTHING
     timestamp_ms: int = 0
+
+    @property
+    def arguments(self) -> tuple[Draft, int | None, ExpectedVersions | None, QueryCheck | None]:
+        return self.draft, self.expected_end, self.conditions, self.query
 
     @property
     def is_settled(self) -> bool:
@@ -167,33 +184,52 @@ class KeyedLog:
         self._write_positions(_LAST_POSITION_STEPS)
 
     def submit(
-        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
+        self,
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions | None,
+        query: QueryCheck | None = None,
     ) -> Ticket:
         """Append ``draft`` without flushing it, also while the index has to be rebuilt. The caller
         then commits the ticket, or flushes."""
         if self._recent.held_records > _MAX_HELD_RECORDS:
             self._advance()
-        return self._with_index(partial(self._commits.submit, draft, expected_end, conditions))
+        submit = partial(self._commits.submit, draft, expected_end, conditions)
+        if query is not None:
+            submit = partial(submit, lambda _: query.check(self._recent))
+        return self._with_index(submit)
 
     def append(
-        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions
+        self,
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions,
+        unless: QueryCondition | None = None,
     ) -> Ticket | KeyedAppend:
         """Implement :meth:`EmbeddedLog.append_keyed`. The returned append has succeeded.
 
         It is a ticket if this thread has appended its own batch, and otherwise a ``KeyedAppend``.
         """
+        query = None if unless is None else QueryCheck(unless)
         is_busy = self._of_threads or self._appending.locked() or self._commits.flush_mutex.locked()
         # A signal handler may interrupt the main thread, so no other append may depend on it.
         if is_busy and get_ident() != main_thread().ident:
-            return self._append_with_others(KeyedAppend(draft, expected_end, conditions))
-        return self._append_alone(draft, expected_end, conditions)
+            return self._append_with_others(KeyedAppend(draft, expected_end, conditions, query))
+        return self._append_alone(draft, expected_end, conditions, query)
 
     def _append_alone(
-        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
+        self,
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions | None,
+        query: QueryCheck | None,
     ) -> Ticket | KeyedAppend:
         while True:
             try:
-                ticket = self.submit(draft, expected_end, conditions)
+                ticket = self.submit(draft, expected_end, conditions, query)
+            except ReadNeeded:
+                self._read_for(cast("QueryCheck", query))
+                continue
             except KnownRecordId as known:
                 earlier = self._earlier(draft, known)
                 if earlier is None:
@@ -201,6 +237,11 @@ class KeyedLog:
                 return KeyedAppend(draft, expected_end, conditions, is_done=True, appended=earlier)
             self._commits.commit(ticket)
             return ticket
+
+    def _read_for(self, query: QueryCheck) -> None:
+        self._commits.flush()
+        while query.take(self.read_query(query.read)):
+            pass
 
     def _append_with_others(self, append: KeyedAppend) -> KeyedAppend:
         """Wait for the present flush. Then one thread carries out the appends of all that have
@@ -235,10 +276,15 @@ class KeyedLog:
                     append.error = copy(error) if isinstance(error, QuorumlogError) else error
 
     def enqueue(
-        self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
+        self,
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions | None,
+        unless: QueryCondition | None = None,
     ) -> KeyedAppend:
         """Let the next ``append_all`` append ``draft``. Does not block."""
-        append = KeyedAppend(draft, expected_end, conditions)
+        query = None if unless is None else QueryCheck(unless)
+        append = KeyedAppend(draft, expected_end, conditions, query)
         self._queue.append(append)
         return append
 
@@ -258,9 +304,8 @@ class KeyedLog:
         repeated: list[KeyedAppend] = []
         for append in appends:
             try:
-                ticket = self.submit(append.draft, append.expected_end, append.conditions)
-                tickets.append((append, ticket))
-            except KnownRecordId:
+                tickets.append((append, self.submit(*append.arguments)))
+            except (KnownRecordId, ReadNeeded):
                 repeated.append(append)
             except QuorumlogError as error:
                 append.error = error
@@ -276,7 +321,7 @@ class KeyedLog:
         # After the flush, because the earlier append may be one of this round.
         for append in repeated:
             try:
-                done = self._append_alone(append.draft, append.expected_end, append.conditions)
+                done = self._append_alone(*append.arguments)
                 append.appended, append.timestamp_ms = done.appended, done.timestamp_ms
                 append.is_done = True
             except QuorumlogError as error:
@@ -294,11 +339,14 @@ class KeyedLog:
         if size_bytes > MAX_JOINED_BYTES or self._recent.held_records > _MAX_HELD_RECORDS:
             return False
         draft, conditions = joined(parts)
+        checks = {number: each.query for number, each in enumerate(appends) if each.query}
         shares: list[tuple[int, tuple[int, ...]]] = []
 
         def divide(prepared: PreparedBatch) -> None:
             """Runs before the batch is appended, so that NotIndependent prevents that."""
-            shares.extend(shares_of(parts, prepared))
+            shares.extend(shares_of(parts, prepared, checks))
+            for query in checks.values():
+                query.check(self._recent)
 
         try:
             ticket = self._commits.submit(draft, None, conditions, divide)
@@ -345,12 +393,21 @@ class KeyedLog:
         """The record with this id, unless there is none or it is deleted."""
         return self._run(IdRead(self._recent, self._committed(), record_id))
 
+    def read_query(self, read: QueryRead) -> QueryPage:
+        """One page of the records that match a query."""
+        index = self._index
+        if any(item.tags for item in read.items):
+            index.expect_tags()
+            while index.first_unchecked is not None:
+                index.check_tags()
+        return cast("QueryPage", self._run(QueryReading(self._recent, self._committed(), read)))
+
     def _committed(self) -> Committed:
         """The offset comes first, so that no batch before it is after the index."""
         start_offset, end_offset = self._index.start_offset, self._commits.durable_end
         return Committed(self._commits.durable_index, end_offset, start_offset)
 
-    def _run(self, reading: PageRead) -> RecordPage:
+    def _run(self, reading: Reading) -> RecordPage:
         page = None
         while page is None:
             page = self._with_index(partial(self._attempt, reading))
@@ -358,7 +415,7 @@ class KeyedLog:
             self._thread.written()
         return page
 
-    def _attempt(self, reading: PageRead) -> RecordPage | None:
+    def _attempt(self, reading: Reading) -> RecordPage | None:
         try:
             return reading.run(self._log.records_at)
         except StartMoved:
@@ -369,7 +426,7 @@ class KeyedLog:
         """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.
         Raises StorageError and Closed."""
         found = self._index.find(selectors, offsets, limit)
-        if self._index.is_damaged:
+        if self._index.is_damaged or self._index.first_unchecked is not None:
             self._thread.written()
         self._check_not_closed()
         return found
@@ -438,6 +495,10 @@ class KeyedLog:
                     self._thread.written()
                     break
                 self._index.maintain(now_s)
+            if self._index.first_unchecked is not None:
+                while self._index.first_unchecked is not None and monotonic() < deadline_s:
+                    self._index.check_tags()
+                self._thread.written()
         except (QuorumlogError, OSError) as error:
             # The next append or read tries again, and reports the error.
             _log.warning("key_index_not_advanced", error=str(error))

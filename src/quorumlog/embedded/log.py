@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from quorumlog.log.cleaning.maintenance import MaintenanceTask
     from quorumlog.log.key_index.key_reads import KeyReads
     from quorumlog.log.key_index.paging import KeyRead, RecordPage
+    from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 
 T = TypeVar("T")
 
@@ -361,11 +362,15 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             raise
 
     def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: "QueryCondition | None" = None,
     ) -> Receipt:
         """Append the records of an event store. Its log has no codec, so they are not encoded."""
         try:
-            done = self._require_keyed().append(self._drafter.of_values(records), None, conditions)
+            draft = self._drafter.of_values(records)
+            done = self._require_keyed().append(draft, None, conditions, unless)
         except BaseException as error:
             self._after_failure(error)
             raise
@@ -373,6 +378,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
 
     def _read_page(self, read: "KeyRead") -> "RecordPage":
         return self._require_keyed().read_page(read)
+
+    def _read_query(self, read: "QueryRead") -> "QueryPage":
+        return self._require_keyed().read_query(read)
 
     def _read_id(self, record_id: bytes) -> "RecordPage":
         return self._require_keyed().read_id(record_id)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.engine import Aggregate
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.event_types import EventTypes
+    from quorumlog.eventstore.queries import Fold, LoadedQuery, Query
     from quorumlog.eventstore.store import EventStore
     from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKey, SubjectKeys
     from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
@@ -40,8 +41,11 @@ __all__ = [
     "EventStore",
     "EventTypes",
     "Expected",
+    "Fold",
+    "LoadedQuery",
     "LoadedStream",
     "NewEvent",
+    "Query",
     "SqliteSubjectKeys",
     "SubjectKey",
     "SubjectKeys",
@@ -56,6 +60,9 @@ _LAZY: Final = {
     "AsyncSubscription": "quorumlog.eventstore.subscription",
     "EventStore": "quorumlog.eventstore.store",
     "EventTypes": "quorumlog.eventstore.event_types",
+    "Fold": "quorumlog.eventstore.queries",
+    "LoadedQuery": "quorumlog.eventstore.queries",
+    "Query": "quorumlog.eventstore.queries",
     "SqliteSubjectKeys": "quorumlog.eventstore.subject_keys",
     "SubjectKey": "quorumlog.eventstore.subject_keys",
     "SubjectKeys": "quorumlog.eventstore.subject_keys",

@@ -6,10 +6,10 @@ the class, the data is decoded as *plain data*, such as a dict, and the register
 to the present version one step at a time.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 
 from quorumlog.codec import Codec
 from quorumlog.errors import (
@@ -29,6 +29,9 @@ from quorumlog.scalars import builtin
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import KeyState, VersionedRecord
 
+if TYPE_CHECKING:
+    from quorumlog.eventstore.tags import TagTemplate
+
 T = TypeVar("T")
 Upgrade = Callable[[Any], Any]
 
@@ -44,6 +47,7 @@ class EncodedData(NamedTuple):
     schema: int
     value: bytes
     subject: str | None = None
+    tags: Sequence[str] = ()
 
 
 class _EventType:
@@ -51,6 +55,7 @@ class _EventType:
     dataclass may name classes that are defined after it."""
 
     _has_warned = False  # not in `__init__`, because pickles before release 0.6 do not have it
+    tags: Sequence["TagTemplate"] = ()  # likewise before 0.8
 
     def __init__(
         self, cls: type, name: str, version: int, codec: tuple[str, Codec[Any]], subject: str | None
@@ -96,6 +101,9 @@ class _EventType:
                 "subject: add the field, or set it to None to store the event unencrypted"
             ) from None
         return None if subject is None else str(subject)
+
+    def tags_of(self, data: Any) -> list[str]:
+        return [tag for template in self.tags for tag in template.tags_of(data, self.name)]
 
 
 class EventTypes(KeepsFormerNames):
@@ -158,12 +166,18 @@ class EventTypes(KeepsFormerNames):
         vars(self).update(state)
 
     def event(
-        self, name: str, *, version: int = 1, codec: str | None = None, subject: str | None = None
+        self,
+        name: str,
+        *,
+        version: int = 1,
+        codec: str | None = None,
+        subject: str | None = None,
+        tags: Iterable[str] = (),
     ) -> Callable[[type[T]], type[T]]:
         """A decorator that registers a class. Arguments and errors as for :meth:`add`."""
 
         def register(cls: type[T]) -> type[T]:
-            self.add(cls, name, version=version, codec=codec, subject=subject)
+            self.add(cls, name, version=version, codec=codec, subject=subject, tags=tags)
             return cls
 
         return register
@@ -176,6 +190,7 @@ class EventTypes(KeepsFormerNames):
         version: int = 1,
         codec: str | None = None,
         subject: str | None = None,
+        tags: Iterable[str] = (),
     ) -> None:
         """Register ``cls`` for the events of type ``name``.
 
@@ -192,6 +207,8 @@ class EventTypes(KeepsFormerNames):
             codec: the codec for new events. None: that of this object.
             subject: the attribute that names the person whom the data is about, see
                 :meth:`EventStore.forget`.
+            tags: those of each new event, with its attributes in braces: ``"course:{course_id}"``.
+                An attribute with None gives no tag, and a list gives one for each item.
 
         Raises:
             ConfigError: the name or the class is registered already, the class is not supported, or
@@ -211,6 +228,10 @@ class EventTypes(KeepsFormerNames):
             raise ConfigError(f"the version of an event type must be 1 or more, not {version!r}")
         codec = codec or self._default_codec
         added = _EventType(cls, name, version, (codec, self._codec_of(codec)), subject)
+        if tags != ():
+            from quorumlog.eventstore.tags import TagTemplate, tag_list
+
+            added.tags = [TagTemplate(text) for text in tag_list(tags)]
         with suppress(NameError):
             # Reports unsupported classes now, unless an annotation names a class defined later.
             _ = added.codec
@@ -295,9 +316,9 @@ class EventTypes(KeepsFormerNames):
                     f"{type(data).__name__}"
                 )
         value = known.encode(data)
-        return EncodedData(
-            known.name, known.codec.name, known.version, value, subject or known.subject_of(data)
-        )
+        subject = subject or known.subject_of(data)
+        tags = known.tags_of(data) if known.tags else ()
+        return EncodedData(known.name, known.codec.name, known.version, value, subject, tags)
 
     def _decode(self, stored: EncodedData) -> Any:
         """Decode the data of a stored event.

@@ -8,6 +8,9 @@ from quorumlog.errors import InvalidArgument
 MAX_STREAM_BYTES: Final = 1024
 MAX_TYPE_BYTES: Final = 256
 MAX_SUBJECT_BYTES: Final = 1024
+MAX_TAG_BYTES: Final = 1024
+MAX_TAGS: Final = 1000
+"""Of one event."""
 MAX_ID_BYTES: Final = 256
 """The most bytes of a correlation id or causation id."""
 MAX_METADATA_BYTES: Final = 64 * 1024

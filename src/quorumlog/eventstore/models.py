@@ -1,12 +1,15 @@
 """What an event store takes and returns."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
 from quorumlog.eventstore.event_ids import new_event_id
+from quorumlog.log.format.indexed import TAGS as TAGS
+from quorumlog.log.format.indexed import TYPE as TYPE
+from quorumlog.log.format.indexed import tags_of
 from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import ABSENT, RECORD_ID, KeyState, VersionedRecord, subclassable
 from quorumlog.types import SUBJECT as SUBJECT
@@ -29,7 +32,6 @@ STREAM_DELETED: Final = "quorumlog.stream-deleted"
 """The type of the event that :meth:`EventStore.delete` appends. It has no data. Compare
 ``event.type`` with it in a subscription, to remove what you have derived from the stream."""
 
-TYPE: Final = "type"
 CODEC: Final = "codec"
 SCHEMA: Final = "schema"
 CORRELATION_ID: Final = "correlation-id"
@@ -56,6 +58,8 @@ class NewEvent:
             subject, see :meth:`EventStore.forget`. None: the subject that the class names, if any.
         timestamp: when the event happened, see :attr:`Event.event_time`: a datetime with a time
             zone, or milliseconds since 1970.
+        tags: by which a ``Query`` finds the event, in addition to those of its class. They are
+            never encrypted.
     """
 
     data: object = None
@@ -66,6 +70,7 @@ class NewEvent:
     causation_id: str | UUID | None = None
     subject: str | None = None
     timestamp: datetime | int | None = field(default=None, kw_only=True)
+    tags: Collection[str] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
         if self.timestamp is not None:
@@ -100,11 +105,12 @@ class Event(Generic[D_co]):
 
     @property
     def stream(self) -> str:
+        """Empty for an event without a stream."""
         return (self._record.key or b"").decode()
 
     @property
     def version(self) -> int:
-        """The number of the event in its stream, from 0."""
+        """The number of the event in its stream, or among those without one, from 0."""
         return self._record.version
 
     @property
@@ -163,6 +169,11 @@ class Event(Generic[D_co]):
             for name, value in self._record.headers.items()
             if name.startswith(METADATA_PREFIX)
         }
+
+    @property
+    def tags(self) -> frozenset[str]:
+        tags = tags_of(self._record.key, self._record.headers)
+        return frozenset(tag.decode(errors="replace") for tag in tags)
 
     @property
     def correlation_id(self) -> str | None:

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import (
     ExpectedVersions,
@@ -95,13 +96,21 @@ class EventLog(Protocol):
     """A log for threads. All methods block. :class:`quorumlog.EmbeddedLog` describes them."""
 
     def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: QueryCondition | None = None,
     ) -> Receipt:
-        """As ``append_keyed``, with ``conditions`` that are valid already."""
+        """As ``append_keyed``, with ``conditions`` that are valid already. Also raises
+        QueryConflict."""
         ...
 
     def _read_page(self, read: KeyRead) -> RecordPage:
         """Return some records of one key. ``KeyReads`` derives all reads of a stream from this."""
+        ...
+
+    def _read_query(self, read: QueryRead) -> QueryPage:
+        """Return some records that match a query."""
         ...
 
     def _read_id(self, record_id: bytes) -> RecordPage:
@@ -160,10 +169,15 @@ class AsyncEventLog(Protocol):
     """A log for asyncio. :class:`quorumlog.AsyncLog` describes the methods."""
 
     async def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: QueryCondition | None = None,
     ) -> Receipt: ...
 
     async def _read_page(self, read: KeyRead) -> RecordPage: ...
+
+    async def _read_query(self, read: QueryRead) -> QueryPage: ...
 
     async def _read_id(self, record_id: bytes) -> RecordPage: ...
 

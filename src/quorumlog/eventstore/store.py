@@ -28,7 +28,7 @@ from itertools import chain, islice, starmap
 from threading import Timer
 from time import time_ns
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
 from quorumlog import lazy
@@ -36,6 +36,7 @@ from quorumlog.errors import (
     Closed,
     ConditionFailed,
     FailedVersion,
+    InvalidArgument,
     OffsetOutOfRange,
     TimedOut,
     WrongExpectedVersion,
@@ -70,6 +71,7 @@ from quorumlog.eventstore.translation import (
     events_of,
     is_event_within,
     new_records,
+    overtaken_query,
     overtaken_read,
     read_limit,
     record_id_of,
@@ -81,12 +83,15 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_version, shown_expectation
 from quorumlog.log.key_index.key_reads import KeyReads
 from quorumlog.log.key_index.paging import (
+    FIRST_PAGE_RECORDS,
     MAX_PAGE_RECORDS,
     SHORT_PAGE_RECORDS,
     KeyCursor,
     Overtaken,
 )
+from quorumlog.log.key_index.queries import NO_END, Items, QueryCondition, QueryRead
 from quorumlog.log.key_index.reading import EncodedRecords, decoded
+from quorumlog.runtime.checks import number
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument, thread_timeout, whole
 from quorumlog.types import (
@@ -106,6 +111,9 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.backward import Window
 
 S = TypeVar("S")
+S2 = TypeVar("S2")
+S3 = TypeVar("S3")
+Arguments = TypeVarTuple("Arguments")
 
 
 class EventStore:
@@ -116,9 +124,98 @@ class EventStore:
     events.
     """
 
+    @overload
+    def decide(
+        self,
+        folds: "lazy.Fold[S]",
+        decide: Callable[[S, *Arguments], object],
+        *arguments: *Arguments,
+        command_id: str | UUID | None = None,
+        caused_by: Event | None = None,
+        metadata: Mapping[str, str] | None = None,
+        max_attempts: int = 50,
+    ) -> AppendedEvents | None: ...
+
+    @overload
+    def decide(
+        self,
+        folds: "tuple[lazy.Fold[S], lazy.Fold[S2]]",
+        decide: Callable[[S, S2, *Arguments], object],
+        *arguments: *Arguments,
+        command_id: str | UUID | None = None,
+        caused_by: Event | None = None,
+        metadata: Mapping[str, str] | None = None,
+        max_attempts: int = 50,
+    ) -> AppendedEvents | None: ...
+
+    @overload
+    def decide(
+        self,
+        folds: "tuple[lazy.Fold[S], lazy.Fold[S2], lazy.Fold[S3]]",
+        decide: Callable[[S, S2, S3, *Arguments], object],
+        *arguments: *Arguments,
+        command_id: str | UUID | None = None,
+        caused_by: Event | None = None,
+        metadata: Mapping[str, str] | None = None,
+        max_attempts: int = 50,
+    ) -> AppendedEvents | None: ...
+
+    @overload
+    def decide(
+        self,
+        folds: "list[lazy.Fold[Any]]",
+        decide: Callable[..., object],
+        *arguments: object,
+        command_id: str | UUID | None = None,
+        caused_by: Event | None = None,
+        metadata: Mapping[str, str] | None = None,
+        max_attempts: int = 50,
+    ) -> AppendedEvents | None: ...
+
+    def decide(
+        self,
+        folds: "lazy.Fold[Any] | Sequence[lazy.Fold[Any]]",
+        decide: Callable[..., object],
+        *arguments: object,
+        command_id: str | UUID | None = None,
+        caused_by: Event | None = None,
+        metadata: Mapping[str, str] | None = None,
+        max_attempts: int = 50,
+    ) -> AppendedEvents | None:
+        """Append the events that ``decide(*states, *arguments)`` returns, unless one of the queries
+        has changed meanwhile. Then it decides again, on the newer states.
+
+        Choose it for a rule that spans several entities. For a rule within one stream,
+        ``aggregates`` is faster, because it has snapshots. Returns None if there are no events.
+
+        Args:
+            folds: a result of ``Query.fold``, or a tuple of up to three, or a list of any number.
+                All states are of one moment.
+            decide: returns an event, a list of events or None, or yields events. For an event in a
+                stream, it gives a pair ``(stream, event)``. If it raises, nothing is appended.
+            arguments: each attempt gets the same objects, so ``decide`` must not consume or change
+                them, or anything else. An iterator or a file is refused.
+            command_id: if a decision with this id has appended to the store, append nothing, and
+                return its result with ``is_duplicate``. The ids of the events are derived from it.
+            caused_by, metadata: as in :meth:`append`.
+            max_attempts: how often it decides while other writers are faster.
+
+        Raises:
+            QueryConflict: other writers were faster in all attempts. Nothing was appended.
+            OutcomeUnknown: the events may have been appended. Repeat the call only with the same
+                ``command_id``.
+        """
+        from quorumlog.eventstore.aggregates.calls import finish
+        from quorumlog.eventstore.decisions import Decision
+
+        decision = Decision(
+            self, folds, decide, arguments, command_id, caused_by, metadata, max_attempts
+        )
+        return finish(decision.run())
+
     def read(
         self,
-        stream: str,
+        stream: "str | lazy.Query",
         start: int | datetime | None = None,
         *,
         reverse: bool = False,
@@ -126,7 +223,8 @@ class EventStore:
         since: datetime | int | None = None,
         before: datetime | int | None = None,
     ) -> Iterator[Event]:
-        """The events of a stream in the order of their versions. Empty if it does not exist.
+        """The events of a stream in the order of their versions. Empty if it does not exist. For a
+        ``Query``, its events in the order of their positions, without deleted ones.
 
         Choose it to go through the history of one stream, or a part of it. Before an ``append``,
         prefer ``load``, which also returns the version to expect.
@@ -135,7 +233,7 @@ class EventStore:
 
         Args:
             start: the first version to return, or a time: events appended from then on. None: from
-                the beginning.
+                the beginning. For a query, a number is a position.
             reverse: return the newest event first. Then ``start`` is the newest version to return,
                 or events up to that time are returned.
             limit: return at most this number of events.
@@ -143,9 +241,12 @@ class EventStore:
 
         Raises:
             OffsetOutOfRange: the next events were truncated or deleted during the read. A reverse
-                read ends there instead.
+                read ends there instead. A query omits them, and raises this only for retention.
         """
         wanted = ReadFilter.of(since, before, None, None)
+        if not isinstance(stream, str):
+            items = self._items_of(stream)
+            return self._read(self._query_pages(items, start, reverse, read_limit(limit), wanted))
         key, limit = stream_key(stream), read_limit(limit)
         cursor = self._cursor(key, start, reverse, limit)
         return self._read(self._stream_pages(key, cursor, limit, wanted))
@@ -307,9 +408,11 @@ class EventStore:
 
     def append(
         self,
-        stream: str,
+        stream: str | None,
         *events: object,
         expected: Expected = None,
+        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> AppendedEvents:
@@ -317,40 +420,52 @@ class EventStore:
 
         This is the usual way to write. If the events depend on the state of the stream, ``execute``
         of ``aggregates`` loads, decides and retries for you. For several streams, use
-        ``append_batch``.
+        ``append_batch``. If they depend on a query, use ``decide``.
 
         If the store has all of these events already, by their ids, the result is that of the first
         call, whatever is expected.
 
         Args:
+            stream: None for events that belong to no stream, and are found by their tags.
             events: instances of registered classes, or :class:`NewEvent`.
             expected: the version of the newest event in the stream, ``ABSENT`` if the stream must
                 not exist, or ``PRESENT`` if it must. None: there is no condition.
+            unless: append only if no event matches this query. With the result of ``load``: only if
+                its query still has the same events. Deleted events do not match.
+            after: with a ``Query``, only the events after this position count.
             caused_by: the event to which these are the reaction. They get its correlation id, and
                 its id as their causation id.
             metadata: for all ``events``, in addition to their own.
 
         Raises:
             WrongExpectedVersion: the stream has another version. Nothing was appended.
+            QueryConflict: ``unless`` is not met, or can no longer be checked. Nothing was appended.
             RecordIdReused: the store has another event with the id of a new one.
             UnknownEventType: the class of an event is not registered.
             InvalidArgument: an argument has a wrong type, or the events are too large: 1 MiB for
                 one, 4 MiB for all.
             DiskFull, LogFenced, Closed: see :meth:`quorumlog.EmbeddedLog.append`.
         """
-        stream_key(stream)  # checked first, because an event in its place may not be hashable
+        if stream is not None:
+            stream_key(stream)  # checked first, because an event in its place may not be hashable
+        elif expected is not None:
+            raise InvalidArgument("events without a stream have no expected version: use `unless`")
         return self.append_batch(
             [(stream, event) for event in events],
-            expected={stream: expected},
+            expected=None if stream is None else {stream: expected},
+            unless=unless,
+            after=after,
             caused_by=caused_by,
             metadata=metadata,
         )
 
     def append_batch(
         self,
-        events: Iterable[tuple[str, object]],
+        events: Iterable[tuple[str | None, object]],
         *,
         expected: Mapping[str, Expected] | None = None,
+        unless: "lazy.Query | lazy.LoadedQuery | None" = None,
+        after: int | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> AppendedEvents:
@@ -358,24 +473,34 @@ class EventStore:
         which also takes several events.
 
         Args:
-            events: pairs of a stream and an event. They are stored in this order.
+            events: pairs of a stream, or None, and an event. They are stored in this order.
             expected: the expected versions of any streams, also of those that get no event. All
                 refer to the time before this append.
 
         Otherwise as :meth:`append`.
         """
         records = new_records(self._types, events, caused_by, metadata)
-        receipt = self._append(records, conditions(expected or {}))
+        condition = None
+        if unless is not None or after is not None:
+            from quorumlog.eventstore.queries import condition_of
+
+            condition = condition_of(self._types, unless, after)
+        receipt = self._append(records, conditions(expected or {}), condition)
         return AppendedEvents(*receipt.appended)
 
-    def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
+    def _append(
+        self,
+        records: list[RecordData],
+        expected: ExpectedVersions,
+        unless: QueryCondition | None = None,
+    ) -> Receipt:
         """Encrypt and append ``records``. The commands of aggregates also append through this."""
         began_ns = time_ns()
         if subjects_of(records):
             self._check_keys()
             records = self._subjects.encrypted(records)
         try:
-            receipt = self._log._append_events(records, expected)
+            receipt = self._log._append_events(records, expected, unless)
         except ConditionFailed as error:
             raise conflict_of(error) from None
         self._append_times.add(began_ns, receipt)
@@ -386,20 +511,39 @@ class EventStore:
         position = self._log.offset_for_time(time_bound(time, reverse=reverse))
         return min([position, *self._append_times.positions_after(time)])
 
-    def load(self, stream: str) -> LoadedStream:
-        """All events of a stream, and the version that an append which depends on them expects.
+    @overload
+    def load(self, stream: str) -> LoadedStream: ...
+
+    @overload
+    def load(self, stream: "lazy.Query") -> "lazy.LoadedQuery": ...
+
+    def load(self, stream: "str | lazy.Query") -> "LoadedStream | lazy.LoadedQuery":
+        """All events of a stream, and the version that an append which depends on them expects. For
+        a ``Query``, its events in a result that the append takes as ``unless``.
 
         Choose it to decide on the next ``append``. For a part of a stream, or one too long for
         memory, use ``read``. For a state with snapshots, use ``aggregates``.
 
-        The result is the stream as it was at one moment, also during a ``truncate`` or ``delete``.
+        The result is of one moment, also during a ``truncate`` or ``delete``.
         """
+        if not isinstance(stream, str):
+            return self._load_query(stream)
         encoded = self._reads.all_records(stream_key(stream))
         events: Sequence[Event] | None = self._stream_filter.lazy_events(encoded)
         if events is None:
             events = self._events_of(self._stream_filter.select(EncodedRecords(encoded)))
         newest = decoded(*encoded[-1]) if len(events) < len(encoded) else None
         return LoadedStream(stream, events, _newest=newest)
+
+    def _load_query(self, query: "lazy.Query") -> "lazy.LoadedQuery":
+        from quorumlog.eventstore.queries import LoadedQuery
+        from quorumlog.log.key_index.query_paging import QueryLoad
+
+        load = QueryLoad(self._items_of(query))
+        while load.next is not None:
+            load.take(self._log._read_query(load.next))
+        events = self._events_of(self._stream_filter.select(load.records))
+        return LoadedQuery(query, events, load.end_offset - 1)
 
     def version(self, stream: str) -> int | KeyState:
         """The version of a stream's newest event, or ``ABSENT`` if the stream does not exist.
@@ -466,7 +610,8 @@ class EventStore:
     def list_streams(self, prefix: str = "") -> Iterator[str]:
         """The names of the streams that begin with ``prefix``, sorted by code points."""
         for key in self._log.list_keys(stream_prefix(prefix)):
-            yield key.decode()
+            if key:  # not that of the events without a stream
+                yield key.decode()
 
     def truncate(self, stream: str, before_version: int) -> None:
         """Delete the events of a stream before ``before_version``.
@@ -578,6 +723,49 @@ class EventStore:
         if allow_follower and self._open_at_follower is not None:
             return self._open_at_follower
         return self._log._open_reader
+
+    def _items_of(self, query: object) -> Items:
+        from quorumlog.eventstore.queries import items_to_read
+
+        return items_to_read(self._types, query)
+
+    def _first_read(self, items: Items, start: int | datetime | None, reverse: bool) -> QueryRead:
+        """Plan a read of a query."""
+        start = argument(start)
+        if start is None:
+            return QueryRead(items, reverse=reverse)
+        if isinstance(start, datetime):
+            bound = self._position_at(start, reverse=reverse)
+        else:
+            # In reverse, -1 follows the position 0.
+            bound = min(number("start", start, lowest=-reverse) + reverse, NO_END)
+        return QueryRead(items, stop=bound, reverse=True) if reverse else QueryRead(items, bound)
+
+    def _query_pages(
+        self,
+        items: Items,
+        start: int | datetime | None,
+        reverse: bool,
+        limit: int | None,
+        wanted: ReadFilter | None,
+    ) -> Iterator[Sequence[Event]]:
+        read = self._first_read(items, start, reverse)
+        may_skip = start is None  # the events that retention has removed before the first page
+        is_wanted = is_event_within(wanted, self._types)
+        left, count = MAX_VERSION if limit is None else limit, FIRST_PAGE_RECORDS
+        while left:
+            count = min(count, left) if wanted is None else count
+            page = self._log._read_query(read._replace(max_records=count))
+            if read.start < page.start_offset and not (may_skip or read.reverse):
+                raise overtaken_query(read.start, page.start_offset, page.end_offset)
+            records = filter(is_wanted, starmap(decoded, page.records))
+            while some := list(islice(records, min(left, PAGE_EVENTS))):
+                left -= len(some)
+                yield self._events_of(some)
+            if not page.has_more:
+                return
+            read = read._replace(stop=min(read.stop, page.end_offset)).after(page)
+            may_skip, count = False, MAX_PAGE_RECORDS
 
     def _cursor(
         self, key: bytes, start: int | datetime | None, reverse: bool, limit: int | None

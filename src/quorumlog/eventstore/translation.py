@@ -3,7 +3,7 @@
 ======================  ========================================================================
 part of the record      contents
 ======================  ========================================================================
-key                     the name of the stream, in UTF-8
+key                     the name of the stream, in UTF-8. Empty: the event has no stream
 value                   the data, as the codec encodes it. No value: the stream was deleted
 event time              optional
 header quorumlog-id     the id of the event, 16 bytes
@@ -13,6 +13,7 @@ header schema           the version of the type, as decimal digits. Missing: 1
 header correlation-id   optional
 header causation-id     optional
 header subject          optional. The value is encrypted, see :mod:`quorumlog.eventstore.encryption`
+header quorumlog-tags   optional: a JSON array of strings
 header meta-NAME        one for each entry of the metadata
 ======================  ========================================================================
 """
@@ -49,6 +50,7 @@ from quorumlog.eventstore.models import (
     SCHEMA,
     STREAM_DELETED,
     SUBJECT,
+    TAGS,
     TYPE,
     Event,
     Expected,
@@ -66,6 +68,8 @@ from quorumlog.types import (
     with_event_time,
 )
 
+NO_STREAM: Final = b""
+"""The key of the events without a stream."""
 NO_POSITION: Final = -1
 """The position of an event that is not appended yet."""
 
@@ -102,7 +106,7 @@ def time_bound(time: datetime, *, reverse: bool) -> int:
 
 def new_records(
     types: EventTypes,
-    events: Iterable[tuple[str, object]],
+    events: Iterable[tuple[str | None, object]],
     caused_by: Event | None,
     metadata: Mapping[str, str] | None,
 ) -> list[RecordData]:
@@ -120,13 +124,14 @@ def new_records(
         stream, event = pair if type(pair) is tuple and len(pair) == 2 else _checked_pair(pair)
         headers = {RECORD_ID: b"", TYPE: b"", CODEC: b"", **shared}
         timestamp = None
+        tags: object = ()
         if isinstance(event, NewEvent):
             data = types._encode(event.type, event.data, subject=event.subject)
             if not isinstance(event.id, UUID):
                 raise wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes
             add_options(headers, event)
-            timestamp = event.timestamp
+            timestamp, tags = event.timestamp, event.tags
         else:
             data = types._encode(None, event)
             headers[RECORD_ID] = new_record_id()
@@ -136,7 +141,10 @@ def new_records(
             headers[SCHEMA] = b"%d" % data.schema
         if data.subject is not None and SUBJECT not in headers:
             headers[SUBJECT] = _subject_name(data.subject)
-        records.append(RecordData(data.value, stream_key(stream), headers, timestamp=timestamp))
+        if data.tags or tags != ():
+            add_tags(headers, tags, data.tags)
+        key = NO_STREAM if stream is None else stream_key(stream)
+        records.append(RecordData(data.value, key, headers, timestamp=timestamp))
     return records
 
 
@@ -159,6 +167,14 @@ def add_options(headers: dict[str, bytes], event: NewEvent) -> None:
         headers[CAUSATION_ID] = encoded_id("causation_id", event.causation_id)
     if event.subject is not None:
         headers[SUBJECT] = _subject_name(event.subject)
+
+
+def add_tags(headers: dict[str, bytes], *lists: object) -> None:
+    """Add the tags of all ``lists``. Raises InvalidArgument."""
+    from quorumlog.eventstore.tags import tag_list, tags_header  # many stores have no tags
+
+    if tags := [tag for each in lists for tag in tag_list(each)]:
+        headers[TAGS] = tags_header(tags)
 
 
 def _subject_name(subject: str) -> bytes:
@@ -204,6 +220,16 @@ def overtaken_read(
     error.args = (
         f"the next events of stream {key.decode()!r} were truncated or deleted during this read: "
         "discard the events that it has returned and read the stream again, or use `load`",
+    )
+    return error
+
+
+def overtaken_query(next_offset: int, start: int, end: int) -> OffsetOutOfRange:
+    """The error for a read of a query, if retention has removed the events at ``next_offset``."""
+    error = OffsetOutOfRange(next_offset, start, end)
+    error.args = (
+        f"retention has removed the events from position {next_offset} on, which may match the "
+        f"query: read from position {start}, or without a start",
     )
     return error
 

@@ -4,15 +4,17 @@ Usually they pass one check, in a thread if that needs the disk, and become one 
 each is checked from memory. Those that pass still share a batch, and the others are handled alone.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.key_index.appends import KnownRecordId, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.joining import Append, joined
+from quorumlog.log.key_index.joining import Append, EarlierRecords, joined
+from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
 from quorumlog.partition.key_lookups import (
     KeyLookups,
     LookupNeeded,
@@ -24,25 +26,38 @@ from quorumlog.partition.values import GroupedOutcome, KeyedAck
 from quorumlog.runtime.cached_reads import WouldBlock
 from quorumlog.runtime.tasks import gather
 
+_NO_STREAM: Final = b""
+"""The key of the events without a stream, which need not keep their order in the message."""
+_NOT_PASSED: Final = (
+    QuorumlogError,
+    KnownRecordId,
+    IndexBehind,
+    LookupNeeded,
+    ReadNeeded,
+    WouldBlock,
+)
+
 
 @dataclass(slots=True)
 class AppendGroup:
     """The appends of one message.
 
     Attributes:
+        checks: their query conditions. These and both functions know an append by its number.
         join: appends some of them as one batch before it returns. None: it has appended nothing,
             because one would be refused, or depends on another. Raises LookupNeeded.
         alone: carries out one of them.
     """
 
     appends: Sequence[Append]
+    checks: Mapping[int, QueryCheck]
     lookups: KeyLookups
-    join: Callable[[Sequence[Append]], Awaitable[list[KeyedAck]] | None]
-    alone: Callable[[Append], Awaitable[KeyedAck]]
+    join: Callable[[Sequence[int]], Awaitable[list[KeyedAck]] | None]
+    alone: Callable[[int], Awaitable[KeyedAck]]
 
     async def outcomes(self) -> Sequence[GroupedOutcome]:
         """The outcome of each append. Raises the error of a batch that all of them share."""
-        acks = await after_lookups(partial(self.join, self.appends))
+        acks = await after_lookups(partial(self.join, range(len(self.appends))))
         if acks is not None:
             return await acks
         return await self._separately(self._passing() if fits_loop(*joined(self.appends)) else [])
@@ -51,28 +66,35 @@ class AppendGroup:
         """The numbers of the appends that can share a batch now."""
         passed = []
         earlier: set[bytes] = set()
+        earlier_records = EarlierRecords()
         for number, (draft, conditions) in enumerate(self.appends):
-            append = ParsedAppend(draft, conditions)
+            append, query = ParsedAppend(draft, conditions), self.checks.get(number)
             names = append.names()
+            if _NO_STREAM not in conditions:
+                names.discard(_NO_STREAM)
             try:
-                if earlier.isdisjoint(names):
+                if earlier.isdisjoint(names) and not (query and earlier_records.may_fail(query)):
                     self.lookups.check_at_once(append)
+                    if query is not None:
+                        self.lookups.check_query(query)
                     passed.append(number)
             except InvariantViolation:
                 raise
-            except (QuorumlogError, KnownRecordId, IndexBehind, WouldBlock):
+            except _NOT_PASSED:
                 pass  # `alone` knows what each of these means
             earlier |= names
+            if self.checks:
+                earlier_records.add(append.records)
         return passed
 
     async def _separately(self, passed: list[int]) -> list[GroupedOutcome]:
         acks = None
         if passed:
             with suppress(LookupNeeded):
-                acks = self.join([self.appends[number] for number in passed])
+                acks = self.join(passed)
         handled = [] if acks is None else passed
         others = [number for number in range(len(self.appends)) if number not in handled]
-        calls = (self.alone(self.appends[number]) for number in others)
+        calls = (self.alone(number) for number in others)
         running = gather(*calls, return_exceptions=True)
         outcomes: dict[int, GroupedOutcome] = {}
         try:

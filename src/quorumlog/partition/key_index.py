@@ -278,7 +278,9 @@ class PartitionKeyIndex:
         if self._has_more_steps:
             return False  # it is done between these steps
         now_s = asyncio.get_running_loop().time()
-        return self.uploaded.is_known and self._index.needs_maintenance(now_s)
+        index = self._index
+        is_due = index.needs_maintenance(now_s) or index.needs_tag_check(now_s)
+        return self.uploaded.is_known and is_due
 
     async def _maintain(self) -> None:
         index, now_s = self._index, asyncio.get_running_loop().time
@@ -286,13 +288,36 @@ class PartitionKeyIndex:
             while self._needs_maintenance():
                 if index.successor is not None and index.successor.lacks_older:
                     await self._add_some_uploaded(index.successor)
-                else:
+                elif index.needs_maintenance(now_s()):
                     await self._maintain_once(now_s())
+                else:
+                    await self._check_some_tags()
                 await defer(Work.MAINTENANCE)
         except QuorumlogError as error:
             index.pause_maintenance(now_s(), error)
         finally:
             self._maintaining = None
+
+    async def _check_some_tags(self) -> None:
+        index, first = self._index, self._index.first_unchecked
+        older = None
+        if first is not None and index.first_needed(first) is None:
+            older = await self.uploaded.batches_from(first)
+        step = partial(self._executor.run, partial(index.check_tags, older))
+        await self.replica.reads.retrying(step)
+
+    async def check_tags(self) -> None:
+        """Wait until a search for a tag need not scan. Raises as :meth:`catch_up`."""
+        self._index.expect_tags()
+        deadline_s = asyncio.get_running_loop().time() + _BUILD_WAIT_S
+        while self._index.first_unchecked is not None:
+            if asyncio.get_running_loop().time() >= deadline_s:
+                raise Unavailable(
+                    f"{INDEX_IS_BUILT}: it searches the records of an earlier release for tags, "
+                    f"and is at batch {self._index.first_unchecked} of {self.covered_index}"
+                )
+            self.maintain()
+            await asyncio.sleep(_RETRY_S)
 
     @property
     def missing_records(self) -> int:

@@ -11,7 +11,7 @@ large batch, a thread does that too, and all calls wait for it.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Set
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -19,6 +19,7 @@ from quorumlog.errors import InvariantViolation, NotLeader, StorageError
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
+from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
@@ -115,6 +116,24 @@ class KeyLookups:
             raise WouldBlock
         self.follow_at_once()
         return cached(partial(self._appends.check, append))
+
+    def check_query(self, query: QueryCheck) -> None:
+        """As :meth:`QueryCheck.check`, just before the append. What would take long or need the
+        disk is left to the read. Also raises LookupNeeded."""
+        try:
+            self.follow_at_once()
+        except WouldBlock:
+            raise LookupNeeded(self._follow_quietly) from None
+        if query.is_large:
+            raise ReadNeeded
+        try:
+            cached(partial(query.check, self._recent))
+        except WouldBlock:
+            raise ReadNeeded from None
+
+    async def _follow_quietly(self) -> None:
+        with suppress(IndexBehind, NotLeader, StorageError):  # the repeated append gets these
+            await self.follow()
 
     @asynccontextmanager
     async def claim(self, names: Set[bytes]) -> AsyncIterator[None]:

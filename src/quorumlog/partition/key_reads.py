@@ -14,12 +14,15 @@ from typing import Final
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead, StartMoved
+from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead, Reading, StartMoved
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryRead
+from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.recent import Committed
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.uploaded import losses_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import CacheUnknown, WouldBlock, cached, without_locks
 from quorumlog.runtime.scheduler import Work, defer, defer_if_long
@@ -48,9 +51,26 @@ async def follow(index: PartitionKeyIndex, committed: Committed) -> None:
         await index.lookups.follow()
 
 
-async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
+def short_reading(
+    index: PartitionKeyIndex, committed: Committed, read: KeyRead | QueryRead
+) -> Reading:
+    """A reading that raises LongRead rather than delay others. For any thread."""
+    if isinstance(read, KeyRead):
+        return PageRead(index.recent, committed, read, index.pages.earlier(read), is_short=True)
+    losses = losses_of(index.replica)
+    if any(read.start in loss for loss in losses):
+        raise LongRead  # alone, it learns whether its caller has seen lost records
+    return QueryReading(index.recent, committed, read, losses, is_short=True)
+
+
+async def read_page(index: PartitionKeyIndex, read: KeyRead | QueryRead) -> RecordPage:
     """A page that is as new as what is applied now. Raises as ``catch_up`` and
     :func:`read_records`."""
+    if isinstance(read, QueryRead):
+        if any(item.tags for item in read.items):
+            await index.check_tags()
+        losses = losses_of(index.replica)
+        return await run_read(index, QueryReading(index.recent, committed_of(index), read, losses))
     earlier = index.pages.earlier(read)
     reading = PageRead(index.recent, committed_of(index), read, earlier)
     page = await run_read(index, reading)
@@ -58,7 +78,7 @@ async def read_page(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
     return page
 
 
-async def run_read(index: PartitionKeyIndex, reading: PageRead) -> RecordPage:
+async def run_read(index: PartitionKeyIndex, reading: Reading) -> RecordPage:
     """Take the steps of ``reading``. Raises as :func:`read_page`."""
     page = None
     while page is None:
@@ -81,7 +101,7 @@ async def run_read(index: PartitionKeyIndex, reading: PageRead) -> RecordPage:
     return page
 
 
-async def _attempt(index: PartitionKeyIndex, reading: PageRead) -> RecordPage | None:
+async def _attempt(index: PartitionKeyIndex, reading: Reading) -> RecordPage | None:
     replica = index.replica
     try:
         reader = cached(reading.query)
@@ -94,7 +114,7 @@ async def _attempt(index: PartitionKeyIndex, reading: PageRead) -> RecordPage | 
     return reading.finish(reader)
 
 
-def read_page_now(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
+def read_page_now(index: PartitionKeyIndex, read: KeyRead | QueryRead) -> RecordPage:
     """As :func:`read_page`, in a thread of the program that runs this node. It takes no lock, so
     the node never depends on that thread. A long read is left to the node, which keeps its page.
 
@@ -107,8 +127,8 @@ def read_page_now(index: PartitionKeyIndex, read: KeyRead) -> RecordPage:
     # The store that a conversion replaces takes locks.
     if index.is_closing or not has_keys or recent.index.successor is not None:
         raise WouldBlock
-    reading = PageRead(recent, committed, read, index.pages.earlier(read), is_short=True)
     try:
+        reading = short_reading(index, committed, read)
         page = without_locks(partial(reading.run, partial(replica.log.records_at, may_lock=False)))
     except (IndexBehind, LongRead, StorageError) as error:
         reraise_interruption(error)

@@ -6,10 +6,10 @@ repeat. It refuses the write if this leader cannot know whether an earlier attem
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from quorumlog.errors import (
     ConditionFailed,
@@ -18,6 +18,7 @@ from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
+    QueryConflict,
     QuorumlogError,
     WrongExpectedOffset,
 )
@@ -27,12 +28,14 @@ from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.page_read import IdRead, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryPage, QueryRead
+from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_lookups import LookupNeeded, after_lookups
 from quorumlog.partition.key_reads import committed_of, read_page, run_read
 from quorumlog.partition.leader import ClientStateHandler, Lead, LedPartition
-from quorumlog.partition.uploaded import start_of
+from quorumlog.partition.uploaded import losses_of, start_of
 from quorumlog.partition.values import GroupedOutcome, KeyedAck, KeyPage, ProduceAck
 from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
@@ -48,6 +51,8 @@ _MAX_KEYS: Final = 1000
 _BULK_RECORDS: Final = 100
 """An append with more records is work that can wait."""
 _COMMIT_TIMEOUT_S: Final = 10.0
+
+_NOT_JOINED: Final = (QuorumlogError, KnownRecordId, IndexBehind, ReadNeeded, MayBeForgotten)
 
 AppendRecords = Callable[
     [LedPartition, Draft, int, CheckpointMove | None], "asyncio.Future[ProduceAck]"
@@ -124,6 +129,7 @@ class KeyedPartition:
         checkpoint: CheckpointMove | None = None,
         admission: Admission | None = None,
         order: asyncio.Lock | None = None,
+        query: QueryCheck | None = None,
     ) -> KeyedAck:
         """Append a batch if all conditions are met.
 
@@ -136,12 +142,16 @@ class KeyedPartition:
 
         Raises:
             ConditionFailed: keys or the checkpoint are not as expected.
+            QueryConflict: the condition of ``query`` is not met.
             RecordIdReused: the partition has another record with one of the ids.
             MayBeForgotten: records of an earlier attempt may have been removed.
             All errors of :meth:`Broker.append_at`.
         """
         led, index = self.led, self.index
-        check = partial(self._check, draft, conditions, expected_end, checkpoint, admission)
+        queries: Sequence[QueryCheck] = () if query is None else (query,)
+        check = partial(
+            self._check, draft, conditions, expected_end, checkpoint, admission, queries
+        )
         if draft.record_count > _BULK_RECORDS:
             await defer(Work.BULK_WRITE)
             self._check_unchanged()
@@ -151,7 +161,7 @@ class KeyedPartition:
             try:
                 try:
                     prepared = check() if order is None else await self._in_order(check, order)
-                except (ConditionFailed, WrongExpectedOffset):
+                except (ConditionFailed, QueryConflict, WrongExpectedOffset):
                     self._check_remembered(admission, spared)
                     # The refusal is only final when everything that it is based on is committed.
                     await self._commit_through(led.replica.log.last_index)
@@ -161,6 +171,8 @@ class KeyedPartition:
                 break
             except LookupNeeded as lookup:
                 await lookup.wait()
+            except ReadNeeded:
+                await self._read_for(queries[0])
             except IndexBehind:
                 await index.catch_up(is_repeated=admission is not None)
             except KnownRecordId as known:
@@ -176,35 +188,45 @@ class KeyedPartition:
         return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def append_together(
-        self, appends: Sequence["Append"], fencing_token: int, admission: Admission | None
+        self,
+        appends: Sequence["Append"],
+        fencing_token: int,
+        admission: Admission | None,
+        checks: Mapping[int, QueryCheck] | None = None,
     ) -> Sequence[GroupedOutcome]:
         """As :meth:`append` for each of ``appends``, which are not compressed. They share a batch
-        where possible."""
+        where possible. ``checks`` has their query conditions, by their numbers."""
         from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
         from quorumlog.partition.append_groups import AppendGroup
 
-        order = asyncio.Lock()
+        order, queries = asyncio.Lock(), checks or {}
 
-        def join(some: Sequence["Append"]) -> Awaitable[list[KeyedAck]] | None:
+        def join(numbers: Sequence[int]) -> Awaitable[list[KeyedAck]] | None:
+            some = [appends[number] for number in numbers]
+            theirs = {at: queries[number] for at, number in enumerate(numbers) if number in queries}
             try:
                 self._check_unchanged()
-                prepared = self._check(*joined(some), None, None, admission)
-                shares = shares_of(some, prepared)
+                prepared = self._check(*joined(some), None, None, admission, theirs.values())
+                shares = shares_of(some, prepared, theirs)
                 self._check_remembered(admission, None)
                 ack = self._partitions.append_records(self.led, prepared.draft, fencing_token, None)
             except InvariantViolation:
                 raise
-            except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
+            except (*_NOT_JOINED, NotIndependent):
                 return None
             return _acks(shares, ack)
 
-        def alone(append: "Append") -> Awaitable[KeyedAck]:
-            return self.append(*append, None, fencing_token, None, admission, order)
+        def alone(number: int) -> Awaitable[KeyedAck]:
+            query = queries.get(number)
+            return self.append(*appends[number], None, fencing_token, None, admission, order, query)
 
-        return await AppendGroup(appends, self.index.lookups, join, alone).outcomes()
+        return await AppendGroup(appends, queries, self.index.lookups, join, alone).outcomes()
 
-    async def read(self, read: KeyRead) -> RecordPage:
-        """One page of the records of a key, with all that were committed before the call."""
+    async def read(self, read: KeyRead | QueryRead) -> RecordPage:
+        """One page of the records of a key or a query, with all that were committed before the
+        call."""
+        if isinstance(read, QueryRead):
+            self._check_not_after_loss(read.start)
         await self.led.read_barrier()
         return await read_page(self.index, read)
 
@@ -214,7 +236,7 @@ class KeyedPartition:
         committed = committed_of(self.index)
         return await run_read(self.index, IdRead(self.index.recent, committed, record_id))
 
-    async def read_together(self, reads: Sequence[KeyRead]) -> Mapping[int, RecordPage]:
+    async def read_together(self, reads: Sequence[KeyRead | QueryRead]) -> Mapping[int, RecordPage]:
         """As :meth:`read` for each of ``reads``, by their numbers. A read is omitted if it fails,
         or would delay the others."""
         from quorumlog.partition.read_groups import ReadGroup
@@ -275,18 +297,35 @@ class KeyedPartition:
         expected_end: int | None,
         checkpoint: CheckpointMove | None,
         admission: Admission | None,
+        queries: Iterable[QueryCheck],
     ) -> PreparedBatch:
         led = self.led
         if admission is not None:
             admission.check(led.replica.core.term)
         if expected_end is None and checkpoint is None:
-            return self.index.prepare(draft, conditions)
-        return prepare_if_met(
-            partial(self.index.prepare, draft, conditions),
-            expected_end,
-            led.replica.log.end_offset,
-            None if checkpoint is None else led.check_move(checkpoint),
-        )
+            prepared = self.index.prepare(draft, conditions)
+        else:
+            prepared = prepare_if_met(
+                partial(self.index.prepare, draft, conditions),
+                expected_end,
+                led.replica.log.end_offset,
+                None if checkpoint is None else led.check_move(checkpoint),
+            )
+        for query in queries:
+            self._check_not_after_loss(query.condition.start)
+            self.index.lookups.check_query(query)
+        return prepared
+
+    def _check_not_after_loss(self, start: int) -> None:
+        """Raise HistoryLost if the caller has seen lost records. The end of a loss is also the end
+        of the log that follows the recovery."""
+        if any(loss.start < start < loss.stop for loss in losses_of(self.led.replica)):
+            self.led.check_not_lost([start - 1])
+
+    async def _read_for(self, query: QueryCheck) -> None:
+        await self._commit_through(self.led.replica.log.last_index)
+        while query.take(cast("QueryPage", await read_page(self.index, query.read))):
+            await defer(Work.READ)
 
     async def _in_order(
         self, check: Callable[[], PreparedBatch], order: asyncio.Lock

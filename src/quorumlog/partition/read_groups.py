@@ -13,10 +13,11 @@ from typing import Final
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.page_read import LongRead, PageRead
+from quorumlog.log.key_index.page_read import LongRead
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryRead
 from quorumlog.partition.key_index import PartitionKeyIndex
-from quorumlog.partition.key_reads import committed_of, follow
+from quorumlog.partition.key_reads import committed_of, follow, short_reading
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work, defer_if_long
 
@@ -32,7 +33,7 @@ _THREAD_WAIT_S: Final = 0.02
 class ReadGroup:
     """The reads of one message, at the leader."""
 
-    def __init__(self, index: PartitionKeyIndex, reads: Sequence[KeyRead]) -> None:
+    def __init__(self, index: PartitionKeyIndex, reads: Sequence[KeyRead | QueryRead]) -> None:
         self._index = index
         self._reads = reads
         self._committed = committed_of(index)
@@ -81,17 +82,19 @@ class ReadGroup:
             yield True
 
     def _read(self, number: int) -> Iterator[bool]:
-        index, read = self._index, self._reads[number]
-        earlier = index.pages.earlier(read)
-        reading = PageRead(index.recent, self._committed, read, earlier, is_short=True)
+        index, page = self._index, None
+        reading = short_reading(index, self._committed, self._reads[number])
         reader = reading.query()
         for _ in range(_MAX_STEPS):
             if reader.read_some(index.replica.log.records_at):
-                break
-            if reader.size_bytes > _MAX_READ_BYTES:
+                page = reading.finish(reader)
+                if page is not None:
+                    break
+                reader = reading.query()
+            elif reader.size_bytes > _MAX_READ_BYTES:
                 return
-            yield True
-        page = reading.finish(reader) if reader.is_complete else None
+            else:
+                yield True
         if page is not None:
             size_bytes = sum([len(encoded) for encoded, _, _, _ in page.records])
             if size_bytes <= _MAX_READ_BYTES:

@@ -4,7 +4,18 @@ from itertools import chain
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.log.format.indexed import ID, KEY, LABEL_TAGS, Entry, KeyedRecord, label_of
+from quorumlog.log.format.indexed import (
+    ID,
+    KEY,
+    LABEL_TAGS,
+    LIBRARY_KEY,
+    LIBRARY_TAGS,
+    TAGS,
+    Entry,
+    KeyedRecord,
+    label_of,
+    tag_labels,
+)
 from quorumlog.types import RECORD_ID
 
 include "buffers.pxi"
@@ -15,6 +26,8 @@ cdef enum:
 
 cdef bytes NO_LIMITS = bytes(PAIR_BYTES)
 cdef bytes ID_NAME = RECORD_ID.encode()
+cdef bytes TAGS_NAME = TAGS.encode()
+cdef bytes LIBRARY_TAGS_NAME = LIBRARY_TAGS.encode()
 cdef tuple LABEL_NAMES = tuple([name.encode() for name in LABEL_TAGS])
 
 
@@ -61,11 +74,15 @@ cdef tuple find_keyed(Reader body):
 
 cdef object keyed_record(Py_ssize_t delta, Fields fields, dict known_labels):
     cdef Header header
-    cdef bytes name, record_id = b""
+    cdef bytes name, record_id = b"", tags = None, library_tags = None
     cdef tuple labels = ()
     while take_header(&fields.headers, &header):
         if are_equal(header.name, reader_of(ID_NAME)):
             record_id = bytes_of(header.value)
+        elif are_equal(header.name, reader_of(TAGS_NAME)):
+            tags = bytes_of(header.value)
+        elif are_equal(header.name, reader_of(LIBRARY_TAGS_NAME)):
+            library_tags = bytes_of(header.value)
         for name in LABEL_NAMES:
             if are_equal(header.name, reader_of(name)):
                 value = bytes_of(header.value)
@@ -75,6 +92,10 @@ cdef object keyed_record(Py_ssize_t delta, Fields fields, dict known_labels):
                 if label not in labels:
                     labels += (label,)
     key = bytes_of(fields.key)
+    if tags is None and library_tags is not None and key == LIBRARY_KEY:
+        tags = library_tags
+    if tags is not None:
+        labels += tag_labels(tags)
     return new_tuple(KeyedRecord, (delta, key, not fields.has_value, record_id, labels))
 
 

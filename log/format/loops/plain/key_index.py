@@ -17,7 +17,10 @@ from quorumlog.log.format.indexed import (
     ID,
     KEY,
     LABEL_TAGS,
+    LIBRARY_KEY,
+    LIBRARY_TAGS,
     NO_VERSION,
+    TAGS,
     Entry,
     KeyedRecord,
     Numbers,
@@ -26,6 +29,7 @@ from quorumlog.log.format.indexed import (
     label_of,
     name_of,
     numbers_of,
+    tag_labels,
 )
 from quorumlog.log.format.messages import parse_body
 from quorumlog.types import RECORD_ID, Buffer, Offset
@@ -55,6 +59,7 @@ def keyed_records(body: Buffer) -> tuple[list[KeyedRecord], tuple[int, ...]]:
             continue
         record_id = b""
         labels: tuple[bytes, ...] = ()
+        tags = library_tags = None
         for header in record.headers[:]:
             name = header.key
             if name == RECORD_ID:
@@ -63,6 +68,14 @@ def keyed_records(body: Buffer) -> tuple[list[KeyedRecord], tuple[int, ...]]:
                 label = label_of(name, header.value)
                 if label and label not in labels:
                     labels += (label,)
+            elif name == TAGS:
+                tags = header.value
+            elif name == LIBRARY_TAGS and record.key == LIBRARY_KEY:
+                library_tags = header.value
+        if tags is None:
+            tags = library_tags
+        if tags is not None:
+            labels += tag_labels(tags)
         if 0 < len(deltas) <= number:
             raise InvalidBatch(f"the body has only {len(deltas)} offset deltas for its records")
         delta = deltas[number] if deltas else number

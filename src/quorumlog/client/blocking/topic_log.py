@@ -12,6 +12,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     ExpectedVersions,
@@ -50,12 +51,18 @@ class TopicLog(Handle):
         return SyncTopicReader(reader, self._background)
 
     def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: QueryCondition | None = None,
     ) -> Receipt:
-        return self._background.run_direct(self._log._append_events(records, conditions))
+        return self._background.run_direct(self._log._append_events(records, conditions, unless))
 
     def _read_page(self, read: KeyRead) -> RecordPage:
         return self._background.run_direct(self._log._read_page(read))
+
+    def _read_query(self, read: QueryRead) -> QueryPage:
+        return self._background.run_direct(self._log._read_query(read))
 
     def _read_id(self, record_id: bytes) -> RecordPage:
         return self._background.run(self._log._read_id(record_id))

@@ -13,7 +13,7 @@ the log, and so does ``ConnectedTopicLog`` for the eventsourcing module.
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from quorumlog.client.arguments import checked_offset
 from quorumlog.client.client_state import checked_token
@@ -27,6 +27,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.log.key_index.paging import FIRST_PAGE_RECORDS, KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.quoting import command_line
@@ -74,7 +75,10 @@ class AsyncTopicLog:
         self._closed = asyncio.Event()
 
     async def _append_events(
-        self, records: Sequence[RecordData], conditions: ExpectedVersions
+        self,
+        records: Sequence[RecordData],
+        conditions: ExpectedVersions,
+        unless: QueryCondition | None = None,
     ) -> Receipt:
         """With conditions, this raises HistoryLost once a record that the log has seen is lost."""
         topic_id = parse_topic_id(await self._open())
@@ -82,7 +86,10 @@ class AsyncTopicLog:
         with hooks.tracer.send(self._topic) as span:
             stamped = span.stamp_all(records)
             append = await calls.encode(self._topic, stamped, conditions, self._fencing_token)
-            if conditions:
+            if unless is not None:
+                await self._keyed.reads.require_queries(self._topic)
+                unless.add_to(append.request.unless)
+            if conditions or unless is not None:
                 append.request.seen_offsets.extend(self._seen.highest())
             receipt = await calls.send(append, EVENT_PARTITION, topic_id)
             span.set_position(EVENT_PARTITION, receipt.appended.offset)
@@ -104,6 +111,20 @@ class AsyncTopicLog:
             _, newest_offset, _, _ = page.records[0 if read.reverse else -1]
             self._seen.add(newest_offset)
         return page
+
+    async def _read_query(self, read: QueryRead) -> QueryPage:
+        """Raises as :meth:`_read_page`, and NodeTooOld."""
+        topic_id = parse_topic_id(await self._open())
+        calls, seen, page = self._keyed.reads, self._seen.highest(), None
+        if self._read_key_now is not None and not is_in_loop():
+            page = self._read_key_now(self._topic, EVENT_PARTITION, topic_id, read, seen)
+        if page is None:
+            await calls.require_queries(self._topic)
+            page = await calls.read(self._topic, EVENT_PARTITION, topic_id, read, seen)
+        if page.records:
+            _, newest_offset, _, _ = page.records[0 if read.reverse else -1]
+            self._seen.add(newest_offset)
+        return cast("QueryPage", page)
 
     async def _read_id(self, record_id: bytes) -> RecordPage:
         topic_id = parse_topic_id(await self._open())

@@ -337,13 +337,15 @@ class LeaderCalls:
     async def require_event_times(self, topic: str, timeout_s: float) -> None:
         """Raise NodeTooOld below feature level 0.3. Nodes of release 0.2 drop event times when they
         deliver a transaction, or read by key."""
+        problem = f"{EVENT_TIME_IN_CALL}: upgrade every node to release 0.3 or later"
+        await self.require_level_0_3(topic, timeout_s, problem)
+
+    async def require_level_0_3(self, topic: str, timeout_s: float, problem: str) -> None:
+        """From this feature level on, no node ignores a field of a request."""
         if not self._routes.keeps_event_times:
             await self.identify(topic, timeout_s)
         if not self._routes.keeps_event_times:
-            raise NodeTooOld(
-                f"{EVENT_TIME_IN_CALL}: upgrade every node to release 0.3 or later, then run "
-                "`quorumlog cluster raise-level`"
-            )
+            raise NodeTooOld(f"{problem}, then run `quorumlog cluster raise-level`")
 
     async def identify(self, topic: str, timeout_s: float) -> TopicLayout:
         """Ask the cluster for the layout of the topic that has this name now.

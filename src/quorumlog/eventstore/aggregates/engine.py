@@ -25,8 +25,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from hashlib import sha256
-from random import SystemRandom
 from typing import Any, Final, Generic
 from uuid import UUID
 
@@ -40,9 +38,9 @@ from quorumlog.errors import (
 from quorumlog.eventstore.aggregates.inputs import Inputs
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
+from quorumlog.eventstore.commands import check_command, conflict_pause_s, derived_id, with_ids
 from quorumlog.eventstore.event_ids import is_made_between
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.limits import MAX_ID_BYTES, encoded_name
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected
 from quorumlog.eventstore.translation import (
     NO_POSITION,
@@ -55,7 +53,6 @@ from quorumlog.log.key_index.conditions import checked_version, shown_expectatio
 from quorumlog.log.key_index.paging import KeyCursor
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.runtime import callables, checks
-from quorumlog.runtime.backoff import delay_after
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import (
     ABSENT,
@@ -68,16 +65,9 @@ from quorumlog.types import (
     subclassable,
 )
 
-_FIRST_DELAY_S: Final = 0.002
-_MAX_DELAY_S: Final = 0.2
-"""The limit of the random pause after a conflict, which doubles from ``_FIRST_DELAY_S``."""
-
 _MAX_TRUNCATED_EVENTS: Final = 64
 """A command is recognized by its remaining events if at most this many were truncated. Each costs
 every command on a truncated stream a hash."""
-
-_UUID_VERSION_AND_VARIANT_MASK: Final = 0xF << 76 | 0x3 << 62
-_UUID_VERSION_8_AND_VARIANT: Final = 0x8 << 76 | 0x2 << 62
 
 
 @subclassable
@@ -110,10 +100,7 @@ class Command:
     expected: Expected = None
 
     def __post_init__(self) -> None:
-        if not callable(self.decide):
-            raise checks.wrong_type("decide", "a function that returns events", self.decide)
-        if self.id is not None and not isinstance(self.id, UUID):
-            encoded_name("command_id", self.id, MAX_ID_BYTES)
+        check_command(self.decide, self.id)
         if self.expected is not None:
             self.expected = checked_version(self.expected)
 
@@ -143,15 +130,8 @@ class Command:
         return [(self.stream, callables.ran("a decision", decided))]
 
     def event_id(self, number: int) -> bytes:
-        """Return the id of this command's event with ``number``, which counts from 0.
-
-        It is a UUID of version 8 (RFC 9562). The formula must never change, or a repeated command
-        would not find the events that an earlier release has stored.
-        """
-        # The length keeps stream "ab" with id "c" apart from stream "a" with id "bc".
-        text = f"{number} {len(self.stream)} {self.stream}{self.id}"
-        bits = int.from_bytes(sha256(text.encode()).digest()[:16])
-        return (bits & ~_UUID_VERSION_AND_VARIANT_MASK | _UUID_VERSION_8_AND_VARIANT).to_bytes(16)
+        """Return the id of this command's event with ``number``, which counts from 0."""
+        return derived_id(number, self.stream, self.id)
 
 
 @dataclass(slots=True)
@@ -226,8 +206,7 @@ class Engine(Generic[S]):
                 last_conflict = conflict
             else:
                 return await self._result(key, command, decision, receipt)
-            delay_s = delay_after(conflicts, _FIRST_DELAY_S, _MAX_DELAY_S)
-            await self._calls.sleep(SystemRandom().uniform(0, delay_s))
+            await self._calls.sleep(conflict_pause_s(conflicts))
             decision = await self._decide_again(key, command, inputs, decision, last_conflict)
         # The command may fail, or do nothing, only because the state has its events already.
         if repeated := await self._repeated(key, command):
@@ -294,10 +273,7 @@ class Engine(Generic[S]):
             if not records:
                 return _Decision(base, records)
             if command.id is not None:
-                records = [
-                    _with_id(record, command.event_id(number))
-                    for number, record in enumerate(records)
-                ]
+                records = with_ids(records, command.event_id)
             now_ms = time.time_ns() // 1_000_000
             version = 0 if base is None else base.last.version + 1
             trials = stored_records(records, NO_POSITION, version, now_ms)
@@ -409,8 +385,3 @@ class Engine(Generic[S]):
 
 def _version_of(snapshot: Snapshot | None) -> int | KeyState:
     return ABSENT if snapshot is None else snapshot.last.version
-
-
-def _with_id(record: RecordData, record_id: bytes) -> RecordData:
-    headers = {**(record.headers or {}), RECORD_ID: record_id}
-    return RecordData(record.value, record.key, headers, timestamp=record.timestamp)

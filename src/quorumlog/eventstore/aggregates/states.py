@@ -43,6 +43,7 @@ from quorumlog.eventstore.aggregates.snapshots import (
     SnapshotCodec,
     secrets_of,
 )
+from quorumlog.eventstore.commands import folded
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncSnapshotStore, SnapshotStore
@@ -174,23 +175,7 @@ class States(Generic[S]):
 
     def folded(self, state: S, events: Sequence[Event]) -> S:
         """The state after ``events``. It may be ``state`` itself, changed."""
-        for event in events:
-            try:
-                result = self._fold(state, event)
-            except Exception as error:
-                remark = ", which is erased" if event.is_erased else ""
-                error.add_note(f"while folding {event!r}{remark}")
-                raise
-            if result is None:
-                continue
-            if isinstance(result, self._cls):
-                state = result
-            elif callables.ran(_FOLD, result) is not None:
-                raise ConfigError(
-                    f"{_FOLD} must return a {self._cls.__name__}, or change the state and return "
-                    f"None, not a {type(result).__name__}"
-                )
-        return state
+        return folded(state, events, self._fold, self._cls, _FOLD)
 
     # -- reading -------------------------------------------------------------------------------
 

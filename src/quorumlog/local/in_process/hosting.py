@@ -26,6 +26,7 @@ from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
+from quorumlog.log.key_index.queries import QueryRead
 from quorumlog.net.local_calls import FrameDecoder, Link
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.cached_reads import WouldBlock
@@ -242,7 +243,12 @@ class _CheckedSession(Session):
             self._give_up(self._opened)
 
     def read_key_now(
-        self, topic: str, partition: int, topic_id: TopicId, read: KeyRead, seen: Sequence[int]
+        self,
+        topic: str,
+        partition: int,
+        topic_id: TopicId,
+        read: KeyRead | QueryRead,
+        seen: Sequence[int],
     ) -> RecordPage | None:
         """Implement ``AddressedConnector.read_key_now`` for a node that has locked its directory.
         This runs in the program's thread (docs/design/embedded.md). Raises HistoryLost."""

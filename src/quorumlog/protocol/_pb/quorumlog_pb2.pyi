@@ -126,8 +126,43 @@ class LeaderEpoch(_message.Message):
     is_stale: bool
     def __init__(self, number: _Optional[int] = ..., end: _Optional[int] = ..., is_enforced: bool = ..., is_stale: bool = ...) -> None: ...
 
+class KeyedQuery(_message.Message):
+    __slots__ = ("items", "start_offset", "stop_offset", "witness_keys", "witness_offsets")
+    class Item(_message.Message):
+        __slots__ = ("types", "tags", "key")
+        TYPES_FIELD_NUMBER: _ClassVar[int]
+        TAGS_FIELD_NUMBER: _ClassVar[int]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        types: _containers.RepeatedScalarFieldContainer[bytes]
+        tags: _containers.RepeatedScalarFieldContainer[bytes]
+        key: bytes
+        def __init__(self, types: _Optional[_Iterable[bytes]] = ..., tags: _Optional[_Iterable[bytes]] = ..., key: _Optional[bytes] = ...) -> None: ...
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    STOP_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    WITNESS_KEYS_FIELD_NUMBER: _ClassVar[int]
+    WITNESS_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[KeyedQuery.Item]
+    start_offset: int
+    stop_offset: int
+    witness_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    witness_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, items: _Optional[_Iterable[_Union[KeyedQuery.Item, _Mapping]]] = ..., start_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., witness_keys: _Optional[_Iterable[bytes]] = ..., witness_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class KeyedQueryConflict(_message.Message):
+    __slots__ = ("cause", "offset", "key", "type")
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    cause: str
+    offset: int
+    key: str
+    type: str
+    def __init__(self, cause: _Optional[str] = ..., offset: _Optional[int] = ..., key: _Optional[str] = ..., type: _Optional[str] = ...) -> None: ...
+
 class AppendKeyedRequest(_message.Message):
-    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint", "attempt", "seen_offsets")
+    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint", "attempt", "unless", "seen_offsets")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +171,7 @@ class AppendKeyedRequest(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_FIELD_NUMBER: _ClassVar[int]
     SEEN_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
@@ -145,8 +181,9 @@ class AppendKeyedRequest(_message.Message):
     topic_id: int
     checkpoint: CheckpointMove
     attempt: Attempt
+    unless: KeyedQuery
     seen_offsets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., seen_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., unless: _Optional[_Union[KeyedQuery, _Mapping]] = ..., seen_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CheckpointMove(_message.Message):
     __slots__ = ("name", "start", "end")
@@ -167,7 +204,7 @@ class FailedCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., actual: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedResponse(_message.Message):
-    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten", "has_stream", "incarnation")
+    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten", "has_stream", "incarnation", "conflict")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -179,6 +216,7 @@ class AppendKeyedResponse(_message.Message):
     MAY_BE_FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
     HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    CONFLICT_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     timestamp_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
@@ -190,7 +228,8 @@ class AppendKeyedResponse(_message.Message):
     may_be_forgotten: bool
     has_stream: bool
     incarnation: int
-    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ..., has_stream: bool = ..., incarnation: _Optional[int] = ...) -> None: ...
+    conflict: KeyedQueryConflict
+    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ..., has_stream: bool = ..., incarnation: _Optional[int] = ..., conflict: _Optional[_Union[KeyedQueryConflict, _Mapping]] = ...) -> None: ...
 
 class AppendKeyedGroupRequest(_message.Message):
     __slots__ = ("topic", "partition", "appends", "topic_id", "attempt")
@@ -224,7 +263,7 @@ class AppendKeyedGroupResponse(_message.Message):
     def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., has_stream: bool = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
-    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset", "seen_offsets", "more")
+    __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset", "query", "seen_offsets", "more")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -233,6 +272,7 @@ class ReadKeyRequest(_message.Message):
     MAX_RECORDS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     MIN_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
     SEEN_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     topic: str
@@ -243,9 +283,10 @@ class ReadKeyRequest(_message.Message):
     max_records: int
     topic_id: int
     min_offset: int
+    query: KeyedQuery
     seen_offsets: _containers.RepeatedScalarFieldContainer[int]
     more: _containers.RepeatedCompositeFieldContainer[ReadKeyRequest]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ..., seen_offsets: _Optional[_Iterable[int]] = ..., more: _Optional[_Iterable[_Union[ReadKeyRequest, _Mapping]]] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ..., query: _Optional[_Union[KeyedQuery, _Mapping]] = ..., seen_offsets: _Optional[_Iterable[int]] = ..., more: _Optional[_Iterable[_Union[ReadKeyRequest, _Mapping]]] = ...) -> None: ...
 
 class TruncateKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "before_version", "topic_id", "fencing_token")
@@ -296,7 +337,7 @@ class ReadKeyResponse(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ..., takes_more: bool = ..., pages: _Optional[_Iterable[_Union[KeyedPage, _Mapping]]] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class KeyedPage(_message.Message):
-    __slots__ = ("number", "records", "offsets", "timestamps_ms", "versions", "has_more", "end_offset")
+    __slots__ = ("number", "records", "offsets", "timestamps_ms", "versions", "has_more", "end_offset", "start_offset", "next_offset", "deleted_key")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
@@ -304,6 +345,9 @@ class KeyedPage(_message.Message):
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DELETED_KEY_FIELD_NUMBER: _ClassVar[int]
     number: int
     records: _containers.RepeatedScalarFieldContainer[bytes]
     offsets: _containers.RepeatedScalarFieldContainer[int]
@@ -311,7 +355,10 @@ class KeyedPage(_message.Message):
     versions: _containers.RepeatedScalarFieldContainer[int]
     has_more: bool
     end_offset: int
-    def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ..., end_offset: _Optional[int] = ...) -> None: ...
+    start_offset: int
+    next_offset: int
+    deleted_key: bytes
+    def __init__(self, number: _Optional[int] = ..., records: _Optional[_Iterable[bytes]] = ..., offsets: _Optional[_Iterable[int]] = ..., timestamps_ms: _Optional[_Iterable[int]] = ..., versions: _Optional[_Iterable[int]] = ..., has_more: bool = ..., end_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., deleted_key: _Optional[bytes] = ...) -> None: ...
 
 class GetRecordRequest(_message.Message):
     __slots__ = ("topic", "partition", "record_id", "topic_id")

@@ -1,0 +1,168 @@
+"""Runs ``store.decide``: load the union of some queries, decide, and append unless it has changed.
+
+With a *command id*, the ids of the events are derived from it, as those of an aggregate are. The
+store for threads uses these coroutines too (``aggregates/calls.py``).
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import reduce
+from operator import or_
+from typing import Any, Protocol
+from uuid import UUID
+
+from quorumlog.errors import InvalidArgument, QueryConflict, RecordIdReused
+from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
+from quorumlog.eventstore.commands import (
+    check_command,
+    conflict_pause_s,
+    derived_id,
+    folded,
+    with_ids,
+)
+from quorumlog.eventstore.event_types import EventTypes
+from quorumlog.eventstore.models import AppendedEvents, Event
+from quorumlog.eventstore.ports import AsyncEventLog, EventLog
+from quorumlog.eventstore.queries import Fold, LoadedQuery, Query, condition_of
+from quorumlog.eventstore.translation import new_records
+from quorumlog.log.key_index.queries import QueryCondition, QueryItem, QueryRead, matches
+from quorumlog.log.key_index.reading import decoded
+from quorumlog.runtime import callables, checks
+from quorumlog.signal_handlers import reraise_interruption
+from quorumlog.types import RECORD_ID, ExpectedVersions, Receipt, RecordData
+
+
+class Store(Protocol):
+    """What a decision needs of an event store of either kind. ``_calls`` gives the results."""
+
+    @property
+    def _types(self) -> EventTypes: ...
+    @property
+    def _log(self) -> EventLog | AsyncEventLog: ...
+    @property
+    def _calls(self) -> ThreadCalls | TaskCalls: ...
+
+    def _load_query(self, query: Query) -> Any: ...
+
+    def _append(
+        self, records: list[RecordData], expected: ExpectedVersions, unless: QueryCondition
+    ) -> Any: ...
+
+
+@dataclass(slots=True)
+class Decision:
+    """One call of ``decide``, with its arguments. The constructor checks them."""
+
+    store: Store
+    folds: Any
+    decide: Callable[..., object]
+    arguments: tuple[object, ...]
+    id: str | UUID | None
+    caused_by: Event | None
+    metadata: Mapping[str, str] | None
+    max_attempts: int
+
+    def __post_init__(self) -> None:
+        given = self.folds
+        self.folds = tuple(given) if isinstance(given, list | tuple) else (given,)
+        if not self.folds or not all(isinstance(each, Fold) for each in self.folds):
+            raise checks.wrong_type("folds", "a result of Query.fold, or a tuple of them", given)
+        check_command(self.decide, self.id)
+        self.max_attempts = checks.number("max_attempts", self.max_attempts)
+        for argument in self.arguments:
+            if isinstance(argument, Iterator):
+                raise InvalidArgument(
+                    f"a decision may run again, so it cannot take a {type(argument).__name__}, "
+                    "which it would use up: pass its items as a list, or its contents"
+                )
+
+    async def run(self) -> AppendedEvents | None:
+        store, calls = self.store, self.store._calls
+        query = reduce(or_, [each.query for each in self.folds])
+        conflicts = 0
+        while True:
+            loaded: LoadedQuery[Any] = await calls.result(store._load_query(query))
+            try:
+                records = self._records(loaded)
+            except Exception as error:
+                reraise_interruption(error)
+                # It may fail, or do nothing, only because the states have its events already.
+                if repeated := await self._repeated():
+                    return repeated
+                raise
+            if not records:
+                return await self._repeated()
+            try:
+                condition = condition_of(store._types, loaded, None)
+                receipt: Receipt = await calls.result(store._append(records, {}, condition))
+            except RecordIdReused:
+                # An earlier call with this command id may have decided on other events.
+                if repeated := await self._repeated():
+                    return repeated
+                raise
+            except QueryConflict:
+                # Only this error proves that nothing was appended, or will be.
+                conflicts += 1
+                if conflicts >= self.max_attempts:
+                    raise
+            else:
+                appended = AppendedEvents(*receipt.appended)
+                # The earlier call may have appended further events.
+                return (appended.is_duplicate and await self._repeated()) or appended
+            await calls.sleep(conflict_pause_s(conflicts))
+
+    def _records(self, loaded: LoadedQuery[Any]) -> list[RecordData]:
+        states = [self._state(each, loaded.events) for each in self.folds]
+        decided = self.decide(*states, *self.arguments)
+        events = [each if _is_pair(each) else (None, each) for each in self._events_in(decided)]
+        records = new_records(self.store._types, events, self.caused_by, self.metadata)
+        return records if self.id is None else with_ids(records, self._event_id)
+
+    def _state(self, fold: Fold[Any], events: Sequence[Event]) -> object:
+        if len(self.folds) > 1:
+            items = fold.query._items_for(self.store._types)
+            # Each fold decodes its own data, which it may keep and change.
+            events = [event._unread() for event in events if matches(items, event.record)]
+        return folded(fold._cls(), events, fold._fold, fold._cls, "the fold of a query")
+
+    def _events_in(self, decided: Any) -> list[Any]:
+        if decided is None:
+            return []
+        if self.store._types._is_event(decided) or _is_pair(decided):
+            return [decided]
+        if isinstance(decided, list | tuple | Iterator):
+            return list(decided)
+        # This refuses a coroutine, for example. Encoding refuses other objects that are no events.
+        return [callables.ran("a decision", decided)]
+
+    def _event_id(self, number: int) -> bytes:
+        return derived_id(number, "", self.id)  # no aggregate has this stream
+
+    async def _repeated(self) -> AppendedEvents | None:
+        """The result of an earlier call with this command id, if that has appended events."""
+        if self.id is None:
+            return None
+        log, calls = self.store._log, self.store._calls
+        first = await calls.result(log._read_id(self._event_id(0)))
+        if not first.records:
+            return None
+        _, position, _, _ = first.records[0]
+        # Its events are consecutive, and have consecutive derived ids.
+        versions: list[int] = []
+        read = QueryRead([QueryItem()], position, max_records=8)
+        while True:
+            page = await calls.result(log._read_query(read))
+            for stored in page.records:
+                record = decoded(*stored)
+                number = record.offset - position
+                if record.headers.get(RECORD_ID) != self._event_id(number):
+                    return AppendedEvents(position, tuple(versions or [-1]), is_duplicate=True)
+                versions += [-1] * (number - len(versions)) + [record.version]
+            if not page.has_more:
+                return AppendedEvents(position, tuple(versions or [-1]), is_duplicate=True)
+            read = read.after(page)._replace(max_records=0)
+
+
+def _is_pair(value: object) -> bool:
+    """Whether it is a stream with an event."""
+    return type(value) is tuple and len(value) == 2 and isinstance(value[0], str | None)
