@@ -47,7 +47,7 @@ from quorumlog.eventstore.ports import (
     AsyncPermissionCheck,
     AsyncSnapshotStore,
 )
-from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter
+from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter, filter_items
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import (
     Subjects,
@@ -478,6 +478,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -500,12 +501,14 @@ class AsyncEventStore:
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
             correlation_id: only events with this correlation id.
+            query: only events that match it. An event must pass all filters.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
                 the leader. The events are the same, but new ones can arrive later.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        chosen = EventFilter(self._types, types, prefix, correlation_id)
+        items = filter_items(self._types, query)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, items=items)
         read = self._read_backward if reverse else self._read_to_end
         return complete_items(read(start, chosen, allow_follower, wanted))
 
@@ -517,6 +520,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
         allow_follower: bool = False,
     ) -> "lazy.AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -537,7 +541,8 @@ class AsyncEventStore:
         """
         from quorumlog.eventstore.subscription import AsyncSubscription
 
-        chosen = EventFilter(self._types, types, prefix, correlation_id, stream)
+        items = filter_items(self._types, query)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, stream, items=items)
         return AsyncSubscription(
             partial(self._opener(allow_follower), start), chosen, self._events_of
         )
@@ -551,6 +556,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.
@@ -560,7 +566,12 @@ class AsyncEventStore:
             Closed: the store was closed.
         """
         subscription = self.subscribe(
-            start, stream=stream, types=types, prefix=prefix, correlation_id=correlation_id
+            start,
+            stream=stream,
+            types=types,
+            prefix=prefix,
+            correlation_id=correlation_id,
+            query=query,
         )
         try:
             async with asyncio.timeout(argument(timeout_s)), subscription:

@@ -21,9 +21,11 @@ from quorumlog.eventstore.translation import (
     stream_prefix,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.queries import Items, matches
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.runtime.checks import wrong_type
 from quorumlog.types import VersionedRecord
 
 if TYPE_CHECKING:
@@ -33,7 +35,7 @@ _NO_END: Final = (1 << 63) - 1
 
 
 class EventFilter:
-    """A filter that chooses events by their type, correlation id, stream, or its beginning."""
+    """A filter that chooses events by their type, correlation id, stream, prefix or query."""
 
     _max_kept_kinds = 0
 
@@ -44,8 +46,12 @@ class EventFilter:
         prefix: str,
         correlation_id: str | UUID | None = None,
         stream: str | None = None,
+        *,
+        items: Items | None = None,
     ) -> None:
-        """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
+        """``wanted`` is None for all types, and ``items`` without a query. Raises UnknownEventType
+        and InvalidArgument."""
+        self._items = items
         self._types = types
         self._names = None if wanted is None else types._names_of(wanted)
         self._prefix = stream_prefix(prefix)
@@ -101,6 +107,7 @@ class EventFilter:
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
         """The matching ones of ``records``, without those that are no events."""
         names, prefix, correlation_id = self._names, self._prefix, self._correlation_id
+        items = self._items
         return [
             record
             for record in records
@@ -111,16 +118,17 @@ class EventFilter:
             and (TYPE in record.headers or is_untyped_event(record, self._types))
             and (names is None or record.headers.get(TYPE) in names)
             and (correlation_id is None or record.headers.get(CORRELATION_ID) == correlation_id)
+            and (items is None or matches(items, record))
         ]
 
     def plain_events(self, records: Sequence[VersionedRecord]) -> list[Event] | None:
         """Return the events of the records that :meth:`select` would choose, without decoding
         these.
 
-        Returns None if some are encrypted, or if the records are decoded already. Then the caller
-        has to make the events from the result of :meth:`select`.
+        Returns None if some are encrypted, or if the records are decoded already or a query needs
+        their headers. Then the caller has to make the events from the result of :meth:`select`.
         """
-        if not isinstance(records, EncodedRecords):
+        if self._items is not None or not isinstance(records, EncodedRecords):
             return None
         candidates = records.encoded
         if self._key is not None:
@@ -176,6 +184,17 @@ class SubjectFilter(EventFilter):
 
     def _conditions(self) -> list[list[Selector]]:
         return [[Selector(b"", is_prefix=True, header=SUBJECT)]]
+
+
+def filter_items(types: EventTypes, query: object) -> Items | None:
+    """For the argument ``query``. Raises InvalidArgument and UnknownEventType."""
+    if query is None:
+        return None
+    from quorumlog.eventstore.queries import Query  # many programs have no queries
+
+    if not isinstance(query, Query):
+        raise wrong_type("query", "a Query", query)
+    return query._items_for(types)
 
 
 def type_selectors(names: Iterable[bytes]) -> list[Selector]:

@@ -54,7 +54,7 @@ from quorumlog.eventstore.ports import (
     RecordReader,
     SnapshotStore,
 )
-from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter
+from quorumlog.eventstore.selection import EventFilter, StreamFilter, SubjectFilter, filter_items
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import (
     Subjects,
@@ -264,6 +264,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
         allow_follower: bool = False,
         since: datetime | int | None = None,
         before: datetime | int | None = None,
@@ -286,12 +287,14 @@ class EventStore:
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
             correlation_id: only events with this correlation id.
+            query: only events that match it. An event must pass all filters.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
                 the leader. The events are the same, but new ones can arrive later.
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        chosen = EventFilter(self._types, types, prefix, correlation_id)
+        items = filter_items(self._types, query)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, items=items)
         if reverse:
             return self._read_backward(self._last_window(start), chosen, allow_follower, wanted)
         reader = self._opener(allow_follower)("earliest" if start is None else start)
@@ -322,6 +325,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
         allow_follower: bool = False,
     ) -> "lazy.Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
@@ -342,7 +346,8 @@ class EventStore:
         """
         from quorumlog.eventstore.subscription import Subscription
 
-        chosen = EventFilter(self._types, types, prefix, correlation_id, stream)
+        items = filter_items(self._types, query)
+        chosen = EventFilter(self._types, types, prefix, correlation_id, stream, items=items)
         return Subscription(self._opener(allow_follower)(start), chosen, self._events_of)
 
     def wait_for(
@@ -354,6 +359,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         correlation_id: str | UUID | None = None,
+        query: "lazy.Query | None" = None,
     ) -> Event:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary. Choose it
         for a single event, such as the reply to a command.
@@ -363,7 +369,12 @@ class EventStore:
             Closed: the store was closed.
         """
         with self.subscribe(
-            start, stream=stream, types=types, prefix=prefix, correlation_id=correlation_id
+            start,
+            stream=stream,
+            types=types,
+            prefix=prefix,
+            correlation_id=correlation_id,
+            query=query,
         ) as subscription:
             timeout_s = thread_timeout(timeout_s)
             timer = None if timeout_s is None else Timer(timeout_s, subscription.stop)
