@@ -27,7 +27,6 @@ from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.appends import MAX_JOINED_BYTES
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import NO_END, QueryCondition, QueryPage, QueryRead
-from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.partition.values import (
     At,
@@ -55,6 +54,7 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.control.placement.balance import Plan
+    from quorumlog.log.key_index.query_check import QueryCheck
     from quorumlog.status.reports.replacements import Replacement
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
@@ -123,12 +123,14 @@ def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectat
     return PRESENT if message.present else ABSENT
 
 
-def query_check_of(request: quorumlog_pb2.AppendKeyedRequest) -> QueryCheck | None:
+def query_check_of(request: quorumlog_pb2.AppendKeyedRequest) -> "QueryCheck | None":
     """Raises InvalidArgument."""
     if not request.HasField("unless"):
         return None
     if request.unless.HasField("stop_offset"):
         raise InvalidArgument("the query of a condition cannot have a stop_offset")
+    from quorumlog.log.key_index.query_check import QueryCheck  # many nodes never need it
+
     return QueryCheck(QueryCondition.of(request.unless))
 
 
@@ -186,7 +188,9 @@ def joinable_appends(
     return appends if len(tokens) == 1 else None
 
 
-def joinable_checks(request: quorumlog_pb2.AppendKeyedGroupRequest) -> dict[int, QueryCheck] | None:
+def joinable_checks(
+    request: quorumlog_pb2.AppendKeyedGroupRequest,
+) -> "dict[int, QueryCheck] | None":
     """The query conditions of the appends in ``request``, by their numbers. None: as above."""
     checks = {}
     for number, append in enumerate(request.appends[:]):

@@ -160,6 +160,10 @@ def add_items(items: Iterable[QueryItem], messages: Any) -> None:
             message.key = item.key
 
 
+class ReadNeeded(Exception):
+    """A signal that nothing was appended, because only a read can decide the condition."""
+
+
 class QueryRead(NamedTuple):
     """A request for the matching records with offsets in ``[start, stop)`` that are not deleted.
 

@@ -18,14 +18,11 @@ from quorumlog.log.key_index.queries import (
     QueryCondition,
     QueryPage,
     QueryRead,
+    ReadNeeded,
     count_terms,
 )
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.recent import RecentKeys
-
-
-class ReadNeeded(Exception):
-    """A signal that nothing was appended, because only a read can decide the condition."""
 
 
 class QueryCheck:

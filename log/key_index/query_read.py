@@ -175,6 +175,8 @@ class QueryReading(Reading):
 
     def _oldest_offset(self, key: bytes) -> int:
         """The records of ``key`` before this offset are deleted."""
+        if not key:
+            return 0  # an event store cannot delete events without a stream
         entries = self._recent.entries(self.committed, key, 0, 1, reverse=False, min_offset=0)
         return entries[0].offset if entries else self.committed.end_offset
 

@@ -26,7 +26,6 @@ from typing import Final, NamedTuple, TypeVar
 from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex, check_not_compacted
 from quorumlog.log.key_index.queries import Items
-from quorumlog.log.key_index.recent_matches import matching
 from quorumlog.log.key_index.store import Entry, Found
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
@@ -348,6 +347,8 @@ class RecentKeys:
 
     def may_match(self, items: Items, start: int) -> bool:
         """Whether a record from the offset ``start`` on may match. It reads no record."""
+        from quorumlog.log.key_index.recent_matches import matching  # only with queries
+
         offsets = range(start, self.log.end_offset)
         if not offsets:
             return False
@@ -399,6 +400,8 @@ class RecentKeys:
         search = partial(self._indexed, items, offsets, limit, reverse=reverse)
         if index.covered_index >= last_index:
             return index.ask(search, last_index)
+        from quorumlog.log.key_index.recent_matches import matching
+
         # First, because the owner drops only what the index has by then.
         labels, resets = self._labels, self._resets
         keys = {item.key for item in items if item.key is not None}

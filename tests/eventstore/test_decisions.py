@@ -148,7 +148,7 @@ def test_wrong_folds_and_functions_are_refused(store):
     with pytest.raises(InvalidArgument, match=r"Query\.fold"):
         store.decide(Query(), lambda _: Noted())
     with pytest.raises(ConfigError):
-        Query().fold(int, later)
+        store.decide(Query().fold(int, later), lambda _: Noted())
     with pytest.raises(ConfigError):
         store.decide(count("x"), later)
     with pytest.raises(ConfigError, match="must return a int"):

@@ -15,6 +15,7 @@ from quorumlog.eventstore import (
     EventStore,
     EventTypes,
     NewEvent,
+    Query,
 )
 from support.swept_calls import (
     CLIENTS,
@@ -78,6 +79,21 @@ async def a_load_is_whole(store, point):
 
     await interrupt(point, load)
     await load()
+
+
+@scenarios.of("decide")
+async def a_repeated_decision_appends_once(store, point):
+    tag = new_name()
+    query = Query([Shipped], [tag])
+    await done(store.append(new_name(), NewEvent(_EVENT, tags=[tag])))
+    counted = query.fold(int, lambda count, _: count + 1)
+
+    async def decide():
+        await done(store.decide(counted, lambda _: NewEvent(_EVENT, tags=[tag]), command_id=tag))
+
+    await interrupt(point, decide)
+    await decide()
+    assert len(await done(store.load(query))) == 2
 
 
 @scenarios.of("find")

@@ -20,6 +20,7 @@ SPECIAL: dict[type[QuorumlogError], QuorumlogError] = {
         [errors.FailedCondition(b"a", 3, 5), errors.FailedCondition(b"b", "absent", None)]
     ),
     errors.WrongExpectedVersion: errors.WrongExpectedVersion([errors.FailedVersion("a", 3, 5)]),
+    errors.QueryConflict: errors.QueryConflict("appended", 3, "a", "paid"),
     errors.UndecodableEvent: errors.UndecodableEvent("ordered", "not a dict"),
     errors.ProjectionLocked: errors.ProjectionLocked("orders", 2),
     errors.ProjectionReplaced: errors.ProjectionReplaced("orders", 1, 2),

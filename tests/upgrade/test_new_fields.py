@@ -34,6 +34,9 @@ _USES_ATTEMPTS = "The job uses an attempt. A refusal would end the call, so that
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
 _NO_BODY_CHECK = "Earlier releases never check the bodies of a fetch."
 
+NEEDS_LEVEL_0_3 = {"quorumlog.v1.AppendKeyedRequest.unless", "quorumlog.v1.ReadKeyRequest.query"}
+"""The client sends these only to a cluster in which every node refuses unknown fields."""
+
 HARMLESS = {
     "quorumlog.peer.v1.CopiesRequest.committed_from": "The reply confirms no quarantined batch.",
     "quorumlog.v1.ConsumeRequest.skip_body_check": _NO_BODY_CHECK,
@@ -173,6 +176,8 @@ def test_each_field_that_a_release_lacks_is_harmless_or_not_sent(release):
         is_not_sent = FIELDS.get(name, release) > release and method.startswith(CHECKED_SERVICES)
         if name in FIELDS and release >= _FIRST_STRICT_RELEASE and number < FIRST_HINT:
             continue  # the node must not ignore it, and refuses it in every call
+        if name in NEEDS_LEVEL_0_3 and number < FIRST_HINT:
+            continue
         text = ".".join(map(str, release))
         if not is_not_sent and name not in HARMLESS:
             pytest.fail(_WHAT_TO_DO.format(release=text, name=name, method=method))

@@ -22,7 +22,6 @@ from quorumlog.log.key_index.queries import (
     check_size,
     check_witnesses,
 )
-from quorumlog.runtime import callables
 from quorumlog.runtime.checks import number, wrong_type
 
 S = TypeVar("S")
@@ -95,7 +94,8 @@ class Query:
         """
         if not isinstance(cls, type):
             raise wrong_type("cls", "the class of the state", cls)
-        callables.check_plain("the fold of a query", fold)
+        if not callable(fold):
+            raise wrong_type("fold", "a function of the state and an event", fold)
         return Fold(self, cls, fold)
 
     def _items_for(self, types: EventTypes) -> Items:

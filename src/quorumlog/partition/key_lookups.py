@@ -13,19 +13,22 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Set
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from quorumlog.errors import InvariantViolation, NotLeader, StorageError
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
-from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
+from quorumlog.log.key_index.queries import ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.cached_reads import WouldBlock, cached
 from quorumlog.runtime.scheduler import Work
 from quorumlog.runtime.tasks import start_task
 from quorumlog.types import ExpectedVersions
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_index.query_check import QueryCheck
 
 T = TypeVar("T")
 
@@ -117,7 +120,7 @@ class KeyLookups:
         self.follow_at_once()
         return cached(partial(self._appends.check, append))
 
-    def check_query(self, query: QueryCheck) -> None:
+    def check_query(self, query: "QueryCheck") -> None:
         """As :meth:`QueryCheck.check`, just before the append. What would take long or need the
         disk is left to the read. Also raises LookupNeeded."""
         try:

@@ -17,7 +17,6 @@ from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.page_read import SHORT_RECORDS, LongRead, PageRead, Reading, StartMoved
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
 from quorumlog.log.key_index.queries import QueryRead
-from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.reading import EncodedRecord, PageReader, Stored
 from quorumlog.log.key_index.recent import Committed
 from quorumlog.log.reading.readable import ReadableLog
@@ -57,10 +56,17 @@ def short_reading(
     """A reading that raises LongRead rather than delay others. For any thread."""
     if isinstance(read, KeyRead):
         return PageRead(index.recent, committed, read, index.pages.earlier(read), is_short=True)
-    losses = losses_of(index.replica)
-    if any(read.start in loss for loss in losses):
+    if any(read.start in loss for loss in losses_of(index.replica)):
         raise LongRead  # alone, it learns whether its caller has seen lost records
-    return QueryReading(index.recent, committed, read, losses, is_short=True)
+    return _query_reading(index, committed, read, is_short=True)
+
+
+def _query_reading(
+    index: PartitionKeyIndex, committed: Committed, read: QueryRead, *, is_short: bool = False
+) -> Reading:
+    from quorumlog.log.key_index.query_read import QueryReading  # many nodes never need it
+
+    return QueryReading(index.recent, committed, read, losses_of(index.replica), is_short=is_short)
 
 
 async def read_page(index: PartitionKeyIndex, read: KeyRead | QueryRead) -> RecordPage:
@@ -69,8 +75,7 @@ async def read_page(index: PartitionKeyIndex, read: KeyRead | QueryRead) -> Reco
     if isinstance(read, QueryRead):
         if any(item.tags for item in read.items):
             await index.check_tags()
-        losses = losses_of(index.replica)
-        return await run_read(index, QueryReading(index.recent, committed_of(index), read, losses))
+        return await run_read(index, _query_reading(index, committed_of(index), read))
     earlier = index.pages.earlier(read)
     reading = PageRead(index.recent, committed_of(index), read, earlier)
     page = await run_read(index, reading)

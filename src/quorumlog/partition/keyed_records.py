@@ -28,8 +28,7 @@ from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.page_read import IdRead, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.queries import QueryPage, QueryRead
-from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
+from quorumlog.log.key_index.queries import QueryPage, QueryRead, ReadNeeded
 from quorumlog.log.key_index.recent import PreparedBatch
 from quorumlog.partition.key_index import PartitionKeyIndex
 from quorumlog.partition.key_lookups import LookupNeeded, after_lookups
@@ -46,6 +45,7 @@ from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.key_index.joining import Append
+    from quorumlog.log.key_index.query_check import QueryCheck
 
 _MAX_KEYS: Final = 1000
 _BULK_RECORDS: Final = 100
@@ -129,7 +129,7 @@ class KeyedPartition:
         checkpoint: CheckpointMove | None = None,
         admission: Admission | None = None,
         order: asyncio.Lock | None = None,
-        query: QueryCheck | None = None,
+        query: "QueryCheck | None" = None,
     ) -> KeyedAck:
         """Append a batch if all conditions are met.
 
@@ -192,7 +192,7 @@ class KeyedPartition:
         appends: Sequence["Append"],
         fencing_token: int,
         admission: Admission | None,
-        checks: Mapping[int, QueryCheck] | None = None,
+        checks: "Mapping[int, QueryCheck] | None" = None,
     ) -> Sequence[GroupedOutcome]:
         """As :meth:`append` for each of ``appends``, which are not compressed. They share a batch
         where possible. ``checks`` has their query conditions, by their numbers."""
@@ -297,7 +297,7 @@ class KeyedPartition:
         expected_end: int | None,
         checkpoint: CheckpointMove | None,
         admission: Admission | None,
-        queries: Iterable[QueryCheck],
+        queries: "Iterable[QueryCheck]",
     ) -> PreparedBatch:
         led = self.led
         if admission is not None:
@@ -322,7 +322,7 @@ class KeyedPartition:
         if any(loss.start < start < loss.stop for loss in losses_of(self.led.replica)):
             self.led.check_not_lost([start - 1])
 
-    async def _read_for(self, query: QueryCheck) -> None:
+    async def _read_for(self, query: "QueryCheck") -> None:
         await self._commit_through(self.led.replica.log.last_index)
         while query.take(cast("QueryPage", await read_page(self.index, query.read))):
             await defer(Work.READ)
