@@ -3,6 +3,7 @@
 It is here, below ``key_index/`` and ``positions/``, because their loops in ``loops/`` need it too.
 """
 
+import re
 from bisect import bisect_left
 from collections.abc import Mapping
 from struct import Struct
@@ -22,6 +23,8 @@ TAG_LABEL: Final = b"g"
 LIBRARY_KEY: Final = b"events"
 LIBRARY_TAGS: Final = "meta-tags"
 """The key and the header in which the module for the library eventsourcing stores tags."""
+
+_is_plain_array: Final = re.compile(rb'\["[^"\\]*+(?:","[^"\\]*+)*+"\]').fullmatch
 
 ROW_FIELDS: Final = Struct("<QIQq")
 """A row of a position file (``positions/file.py``), without its checksum."""
@@ -71,10 +74,8 @@ def tags_of(key: bytes | None, headers: Mapping[str, bytes]) -> list[bytes]:
 
 def tags_in(value: bytes) -> list[bytes]:
     """The tags in a header, in UTF-8. Any producer can write it, so other values have none."""
-    tags = value[2:-2].split(b'","')
-    is_array = len(value) >= 4 and value.startswith(b'["') and value.endswith(b'"]')
-    if is_array and b"\\" not in value and value.count(b'"') == 2 * len(tags):
-        return tags  # as the event store writes most of them
+    if _is_plain_array(value):  # as the event store writes most of them
+        return value[2:-2].split(b'","')
     import json  # not at the top: an embedded log starts faster without it
 
     try:

@@ -56,14 +56,13 @@ Items = Sequence[QueryItem]
 
 
 def matches(items: Items, record: VersionedRecord) -> bool:
-    if record.key is None:
-        return False
-    name, tags = record.headers.get(TYPE), None
-    for item in items:
-        if (not item.types or name in item.types) and item.key in (None, record.key):
-            if item.tags and tags is None:
-                tags = frozenset(tags_of(record.key, record.headers))
-            if not item.tags or (tags and item.tags <= tags):
+    key, headers = record.key, record.headers
+    name, its_tags = headers.get(TYPE), None
+    for types, tags, wanted_key in items:
+        if (not types or name in types) and (wanted_key is None or wanted_key == key):
+            if tags and its_tags is None:
+                its_tags = set(tags_of(key, headers))
+            if key is not None and (its_tags is None or tags <= its_tags):
                 return True
     return False
 

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from quorumlog.log.format.indexed import Entry, label_of
+from quorumlog.log.format.indexed import TAGS, Entry, label_of
 from quorumlog.log.key_index.queries import Items
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import Offset
@@ -24,14 +24,15 @@ def matching(
     """The recent records with the labels and the key of an item: at least the first ``limit`` in
     ``offsets``, or the last ones."""
 
-    def offsets_of(selector: Selector) -> Sequence[int]:
-        if selector.header:
-            return labels.get(label_of(selector.header, selector.value) or b"", ())
-        return _Offsets(entries.get(selector.value, ()))
-
     found: set[int] = set()
     for item in items:
-        conditions = [[*map(offsets_of, condition)] for condition in item.conditions()]
+        # Nearly always, one of the tags has no recent record.
+        if not all(label_of(TAGS, tag) in labels for tag in item.tags):
+            continue
+        conditions = [
+            [_offsets_of(selector, labels, entries) for selector in condition]
+            for condition in item.conditions()
+        ]
         if not conditions:
             found.update(offsets[-limit:] if reverse else offsets[:limit])
             continue
@@ -41,6 +42,14 @@ def matching(
             candidates = (each[place] for place in (places[::-1] if reverse else places))
             found.update(islice(filter(partial(_meets_all, others), candidates), limit))
     return found
+
+
+def _offsets_of(
+    selector: Selector, labels: dict[bytes, list[Offset]], entries: dict[bytes, list[Entry]]
+) -> Sequence[int]:
+    if selector.header:
+        return labels.get(label_of(selector.header, selector.value) or b"", ())
+    return _Offsets(entries.get(selector.value, ()))
 
 
 def _meets_all(conditions: Iterable[Iterable[Sequence[int]]], offset: int) -> bool:

@@ -122,7 +122,7 @@ class Decision:
         if len(self.folds) > 1:
             items = fold.query._items_for(self.store._types)
             # Each fold decodes its own data, which it may keep and change.
-            events = [event._unread() for event in events if matches(items, event.record)]
+            events = [event._unread() for event in events if matches(items, event._record)]
         return folded(fold._cls(), events, fold._fold, fold._cls, "the fold of a query")
 
     def _events_in(self, decided: Any) -> list[Any]:

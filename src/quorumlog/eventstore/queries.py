@@ -53,7 +53,7 @@ class Query:
         InvalidArgument: a union has over 1,000 queries, or 4,000 types, tags and streams.
     """
 
-    __slots__ = ("_items", "_terms")
+    __slots__ = ("_items", "_terms", "_translated")
 
     def __init__(
         self,
@@ -76,6 +76,7 @@ class Query:
         check_size(len(items), terms)
         self._items = items
         self._terms = terms
+        self._translated: tuple[EventTypes, Items] | None = None
 
     def __or__(self, other: "Query") -> "Query":
         if not isinstance(other, Query):
@@ -100,7 +101,16 @@ class Query:
 
     def _items_for(self, types: EventTypes) -> Items:
         """Raises UnknownEventType."""
-        return [QueryItem(types._names_of(kinds), tags, key) for kinds, tags, key in self._items]
+        known = self._translated
+        if known is None or known[0] is not types:
+            items = [
+                QueryItem(types._names_of(kinds), tags, key) for kinds, tags, key in self._items
+            ]
+            known = self._translated = types, items
+        return known[1]
+
+    def __getstate__(self) -> tuple[None, dict[str, object]]:
+        return None, {"_items": self._items, "_terms": self._terms, "_translated": None}
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Query) and self._items == other._items
@@ -175,7 +185,7 @@ def items_to_read(types: EventTypes, query: object) -> Items:
 
 def witnesses_of(events: Sequence[Event[Any]]) -> dict[bytes, int]:
     """The first of ``events`` in each stream. Events without a stream cannot be deleted."""
-    records = (event.record for event in reversed(events))
+    records = [event._record for event in reversed(events)]
     return {record.key: record.offset for record in records if record.key}
 
 
