@@ -1,17 +1,21 @@
 """Stores the events of applications with a dynamic consistency boundary (DCB).
 
 Such events belong to no aggregate, but have tags. An append can require that no event after a
-position matches a query. The log checks only the versions of keys. So an event is stored as several
-records of one batch:
+position matches a query. Each event is a record with the key ``events``, and its version there is
+its position minus 1. The log indexes its type and tags, and answers queries and checks conditions
+by offsets (``log/key_index/queries.py``).
 
-- The event itself has the key ``events``. Its version there is its position minus 1.
-- Each of its tags has a record with the key ``$tag/TAG``. The value is the distance to the event.
+If the log refuses a query, because of its size or an older leader, the recorder scans the events.
+The condition of an append is then that ``events`` still has the version at which the scan ended.
 
-As long as the key of a tag keeps its version, there is no new event with this tag.
+Before release 0.8, a record with the key ``$tag/TAG`` followed the event for each of its tags, with
+the distance to the event as its value. Those releases find events only by these records. So a log
+that has some keeps getting them.
 """
 
 import json
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -19,7 +23,6 @@ from eventsourcing.dcb.api import (
     DCBAppendCondition,
     DCBEvent,
     DCBQuery,
-    DCBQueryItem,
     DCBReadResponse,
     DCBRecorder,
     DCBSequencedEvent,
@@ -28,27 +31,36 @@ from eventsourcing.dcb.api import (
 from eventsourcing.dcb.popo import SimpleDCBReadResponse
 from eventsourcing.persistence import IntegrityError, ProgrammingError
 
-from quorumlog.errors import Closed, ConditionFailed
+from quorumlog.errors import (
+    ConditionFailed,
+    InvalidArgument,
+    NodeTooOld,
+    PermissionDenied,
+    QueryConflict,
+)
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
-from quorumlog.eventsourcing.subscription import Follower
+from quorumlog.eventsourcing.subscription import Follower, QueryReader, Reader
 from quorumlog.eventstore.event_ids import new_record_id
-from quorumlog.eventstore.models import METADATA_PREFIX, TYPE
-from quorumlog.eventstore.ports import EventLog, RecordReader
+from quorumlog.eventstore.models import TYPE
+from quorumlog.eventstore.ports import EventLog
+from quorumlog.log.format.indexed import LIBRARY_KEY, LIBRARY_TAGS
 from quorumlog.log.key_index.key_reads import KeyReads
 from quorumlog.log.key_index.paging import KeyCursor
-from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.types import (
-    ABSENT,
-    ExpectedVersions,
-    KeyState,
-    Offset,
-    RecordData,
-    VersionedRecord,
+from quorumlog.log.key_index.queries import (
+    Items,
+    QueryCondition,
+    QueryItem,
+    QueryRead,
+    check_query,
+    matches,
 )
+from quorumlog.log.key_index.reading import decoded
+from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.types import ABSENT, Appended, RecordData, VersionedRecord
 
-_EVENTS: Final = b"events"
 _TAG_PREFIX: Final = b"$tag/"
-_TAGS: Final = f"{METADATA_PREFIX}tags"
+_ANY_EVENT: Final = QueryItem(key=LIBRARY_KEY)
+_MAX_REMEMBERED: Final = 4096
 
 
 class QuorumlogDCBRecorder(DCBRecorder):
@@ -59,6 +71,14 @@ class QuorumlogDCBRecorder(DCBRecorder):
         self._log = log
         self._reads = KeyReads(log._read_page)
         self._codec = codec.encode()
+        self._offsets: dict[int, int] = {}
+        """Of the events that were recently the newest, by position. A recovery gives positions out
+        again, but the log refuses reads and conditions once a record that it has seen is lost."""
+        self._has_tag_records = False
+        self._other_records = 0
+        """The number of offsets without an event, before the event that was seen last."""
+        self._checked_others: int | None = None
+        """``_other_records`` when the log was found to have no tag records."""
 
     def append(
         self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None
@@ -66,22 +86,33 @@ class QuorumlogDCBRecorder(DCBRecorder):
         """Append all events or none, and return the position of the last one.
 
         Raises:
-            IntegrityError: an event matches the condition.
+            IntegrityError: an event matches the condition, or retention has removed events after
+                its position.
         """
         if not events:
             raise ProgrammingError("there must be at least one event to append")
-        records = [record for event in events for record in self._records_of(event)]
+        # An older program may write the first tag records at any time. They are no events, so
+        # the recorder looks again when offsets and positions have moved apart.
+        others = self._other_records
+        is_unsure = not self._has_tag_records and others != self._checked_others
+        looks = is_unsure and any(event.tags for event in events)
         with LIBRARY_ERRORS:
-            while True:
-                expected = {} if condition is None else self._expected(condition)
-                try:
-                    versions = self._log._append_events(records, expected).appended.versions
-                    break
-                except ConditionFailed:
-                    # New events have tags of the query. They may still not match it.
-                    continue
-        # The records of the last event's tags follow its own record.
-        return versions[-1 - len(events[-1].tags)] + 1
+            if looks and self._finds_tag_records():
+                self._has_tag_records = True
+            records = [record for event in events for record in self._records_of(event)]
+            if condition is None:
+                appended = self._log._append_events(records, {}).appended
+            else:
+                items = _items_of(condition.fail_if_events_match)
+                appended = self._append_unless(records, items, _position(condition.after))
+        if looks:  # only now, because an older program may have won the conflict
+            self._checked_others = others
+        last = len(records) - 1
+        while records[last].key != LIBRARY_KEY:
+            last -= 1
+        position = appended.versions[last] + 1
+        self._remember(position, appended.offset + last)
+        return position
 
     def read(
         self,
@@ -92,13 +123,15 @@ class QuorumlogDCBRecorder(DCBRecorder):
     ) -> DCBReadResponse:
         """The head of the result is the position of the newest event, or with ``limit`` that of the
         last one returned."""
-        items = [] if query is None else query.items
         with LIBRARY_ERRORS:
-            end = self._end()
-        events = self._read(items, after or 0, end)
-        if limit is not None:
-            return SimpleDCBReadResponse(islice(events, limit))
-        return SimpleDCBReadResponse(events, end or None)
+            newest = self._newest()
+        if newest is None:
+            return SimpleDCBReadResponse(iter(()))
+        events = self._read(_items_of(query), _position(after), newest, limit or 0)
+        if limit is None:
+            return SimpleDCBReadResponse(events, newest.version + 1)
+        first = list(islice(events, limit))
+        return SimpleDCBReadResponse(iter(first), first[-1].position if first else None)
 
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
@@ -107,80 +140,132 @@ class QuorumlogDCBRecorder(DCBRecorder):
             return _Subscription(self, self._log, query, after)
 
     def _records_of(self, event: DCBEvent) -> Iterator[RecordData]:
+        # Also refuses tags that are not text, which the index would ignore.
+        keys = [_TAG_PREFIX + tag.encode() for tag in event.tags]
         headers = {
             RECORD_ID: new_record_id(),
             TYPE: event.type.encode(),
             "codec": self._codec,
-            _TAGS: json.dumps(event.tags).encode(),
+            LIBRARY_TAGS: json.dumps(event.tags, separators=(",", ":")).encode(),
         }
-        yield RecordData(event.data, _EVENTS, headers)
-        for distance, tag in enumerate(event.tags, 1):
-            yield RecordData(b"%d" % distance, _key_of(tag))
+        yield RecordData(event.data, LIBRARY_KEY, headers)
+        if self._has_tag_records:
+            for distance, key in enumerate(keys, 1):
+                yield RecordData(b"%d" % distance, key)
 
-    def _end(self) -> int:
-        """The position of the newest event, or 0."""
-        newest = self._reads.newest(_EVENTS)
-        return 0 if newest is None else newest.version + 1
+    def _finds_tag_records(self) -> bool:
+        try:
+            return any(self._log.list_keys(_TAG_PREFIX))
+        except PermissionDenied:  # a program that may only write cannot know
+            return True
 
-    def _expected(self, condition: DCBAppendCondition) -> ExpectedVersions:
-        """What holds as long as no new event matches the condition. Raises IntegrityError."""
-        items = condition.fail_if_events_match.items
-        expected: dict[bytes, int | KeyState] = {}
-        # An event must have all tags of an item to match it, so watching the first tag is enough.
-        for key in {_key_of(item.tags[0]) if item.tags else _EVENTS for item in items} or {_EVENTS}:
-            newest = self._reads.newest(key)
-            expected[key] = ABSENT if newest is None else newest.version
-        found = next(self._read(items, condition.after or 0, self._end()), None)
-        if found is not None:
+    def _append_unless(self, records: Sequence[RecordData], items: Items, after: int) -> Appended:
+        if _is_within_limits(items):
+            with suppress(NodeTooOld):
+                return self._append_checked(records, items, after)
+        while True:
+            newest = self._newest()
+            if newest is not None:
+                for record in self._scan(items, after, newest):
+                    raise _conflict(record)
+                after = max(after, newest.version + 1)
+            expected = {LIBRARY_KEY: ABSENT if newest is None else newest.version}
+            with suppress(ConditionFailed):  # the new events may not match
+                return self._log._append_events(records, expected).appended
+
+    def _append_checked(self, records: Sequence[RecordData], items: Items, after: int) -> Appended:
+        """Let the log check the condition."""
+        start = self._start(after)
+        while True:
+            try:
+                return self._log._append_events(records, {}, QueryCondition(items, start)).appended
+            except QueryConflict as conflict:
+                start = self._start_after(conflict, after)
+
+    def _start_after(self, conflict: QueryConflict, after: int) -> int:
+        """The offset from which to check again, or IntegrityError if ``conflict`` counts."""
+        if conflict.cause == "appended":
+            record = self._reads.first(LIBRARY_KEY, min_offset=conflict.position)
+            if record is None or record.offset != conflict.position:
+                return conflict.position  # it was removed meanwhile, and the log knows how
+            if record.version >= after:
+                raise _conflict(record)
+            return record.offset + 1  # `after` was beyond the newest event
+        self._offsets.pop(after, None)
+        if conflict.cause == "unreached":
+            return self._start(after)
+        # Asked first, so that the oldest event also reveals what expires in between.
+        start = self._log._read_query(QueryRead(())).start_offset
+        oldest = self._reads.first(LIBRARY_KEY)
+        if oldest is not None and 0 < after < oldest.version:
             raise IntegrityError(
-                f"event {found.position} of type {found.event.type!r} matches the condition: read "
-                "the events again, and retry the decision"
+                f"the condition needs all events after position {after}, but retention has removed "
+                f"those before {oldest.version + 1}: read the events again, and retry the decision"
             )
-        return expected
+        return max(start, self._start(after))
+
+    def _start(self, after: int) -> int:
+        """An offset before which no event has, or will have, a position above ``after``."""
+        if not after:
+            return 0
+        offset = self._offsets.get(after)
+        if offset is not None:
+            return offset + 1
+        newest = self._newest()
+        if newest is None:
+            return 0
+        if newest.version < after:
+            return newest.offset + 1
+        following = self._reads.first(LIBRARY_KEY, after)
+        return following.offset if following is not None and following.version == after else 0
+
+    def _newest(self) -> VersionedRecord | None:
+        newest = self._reads.newest(LIBRARY_KEY)
+        if newest is not None:
+            self._remember(newest.version + 1, newest.offset)
+        return newest
+
+    def _remember(self, position: int, offset: int) -> None:
+        if len(self._offsets) >= _MAX_REMEMBERED:
+            self._offsets.clear()
+        self._offsets[position] = offset
+        self._other_records = offset + 1 - position
 
     def _read(
-        self, items: Sequence[DCBQueryItem], after: int, end: int
+        self, items: Items, after: int, newest: VersionedRecord, page_records: int
     ) -> Iterator[DCBSequencedEvent]:
-        """The events with positions above ``after`` up to ``end`` that match one of ``items``, or
-        all if there are none. ``end`` is the position of an event."""
-        if after >= end:
+        """The matching events with positions above ``after``, through ``newest``."""
+        if after > newest.version:
             return
         with LIBRARY_ERRORS:
-            first = self._reads.first(_EVENTS, after)
-            if first is None:
-                return
-            for record in self._candidates(items, first.offset):
-                if record.key != _EVENTS:
-                    continue
-                position = record.version + 1
-                event = _event_of(record, items) if position <= end else None
-                if event is not None:
-                    yield event
-                if position >= end:
+            if _is_searched(items):
+                read = QueryRead(items, self._start(after), newest.offset + 1, False, page_records)
+                with suppress(NodeTooOld):
+                    for record in self._search(read):
+                        if record.version >= after:
+                            after = record.version + 1  # where a scan would continue
+                            yield _event_of(record)
                     return
+            yield from map(_event_of, self._scan(items, after, newest))
 
-    def _candidates(
-        self, items: Sequence[DCBQueryItem], start: Offset
-    ) -> Iterator[VersionedRecord]:
-        """Records from offset ``start`` on, among them all events that may match."""
-        if not items or any(not item.tags for item in items):
-            reader = self._log._open_reader(start)
-            while True:
-                yield from _read_some(reader)
-        offsets: set[int] = set()
-        for key in {_key_of(item.tags[0]) for item in items}:
-            for record in self._reads.records(KeyCursor(key, min_offset=start, is_whole=False)):
-                offsets.add(record.offset - int(record.value or b"0"))
-        for offset in sorted(offsets):
-            yield _read_some(self._log._open_reader(offset))[0]
+    def _search(self, read: QueryRead) -> Iterator[VersionedRecord]:
+        while True:
+            page = self._log._read_query(read)
+            for stored in page.records:
+                yield decoded(*stored)
+            if not page.has_more:
+                return
+            read = read.after(page)
 
-
-def _read_some(reader: RecordReader) -> Sequence[VersionedRecord]:
-    """The next records, of which at least one is known to exist."""
-    records = reader.read(wait=True)
-    if not records:
-        raise Closed("the log was closed during the read")
-    return records
+    def _scan(self, items: Items, after: int, newest: VersionedRecord) -> Iterator[VersionedRecord]:
+        """As :meth:`_read`, without a query to the log."""
+        if after > newest.version:
+            return
+        for record in self._reads.records(KeyCursor(LIBRARY_KEY, after, is_whole=False)):
+            if record.offset <= newest.offset and _is_match(items, record):
+                yield record
+            if record.offset >= newest.offset:
+                return
 
 
 class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
@@ -194,19 +279,21 @@ class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
         after: int | None,
     ) -> None:
         super().__init__(recorder, query, after)
-        items = [] if query is None else query.items
+        self._items = _items_of(query)
         # Open the reader first: an event that is appended now is after its start, or is found.
-        reader = log._open_reader("latest")
-        first = recorder._reads.first(_EVENTS, self._last_position)
-        if first is not None:
-            reader = log._open_reader(first.offset)
-        self._events = Follower(reader, lambda record: self._new_event(record, items))
+        reader: Reader = log._open_reader("latest")
+        first = recorder._reads.first(LIBRARY_KEY, _position(after))
+        if first is not None and first.offset < reader.offset:
+            if _is_searched(self._items):
+                reader = QueryReader(log, self._items, first.offset, reader)
+            else:
+                reader = log._open_reader(first.offset)
+        self._events = Follower(reader, self._new_event)
 
-    def _new_event(
-        self, record: VersionedRecord, items: Sequence[DCBQueryItem]
-    ) -> DCBSequencedEvent | None:
+    def _new_event(self, record: VersionedRecord) -> DCBSequencedEvent | None:
         # The subscription may begin after a future event.
-        return _event_of(record, items) if record.version >= self._last_position else None
+        is_new = record.version >= self._last_position
+        return _event_of(record) if is_new and _is_match(self._items, record) else None
 
     def stop(self) -> None:
         super().stop()
@@ -216,20 +303,45 @@ class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
         return next(self._events)
 
 
-def _event_of(record: VersionedRecord, items: Sequence[DCBQueryItem]) -> DCBSequencedEvent | None:
-    """The event in ``record``. None: it is no event, or matches none of ``items``."""
-    if record.key != _EVENTS:
-        return None
-    tags = json.loads(record.headers[_TAGS])
+def _position(after: int | None) -> int:
+    return max(after or 0, 0)
+
+
+def _items_of(query: DCBQuery | None) -> Items:
+    if query is None or not query.items:
+        return [_ANY_EVENT]
+    return [QueryItem(_terms(each.types), _terms(each.tags), LIBRARY_KEY) for each in query.items]
+
+
+def _terms(texts: Sequence[str] | None) -> frozenset[bytes]:
+    return frozenset([text.encode(errors="surrogatepass") for text in texts or ()])
+
+
+def _is_within_limits(items: Items) -> bool:
+    try:
+        check_query(items)
+    except InvalidArgument:
+        return False
+    return True
+
+
+def _is_searched(items: Items) -> bool:
+    """Whether a read gains from the index of types and tags."""
+    return _ANY_EVENT not in items and _is_within_limits(items)
+
+
+def _is_match(items: Items, record: VersionedRecord) -> bool:
+    return record.value is not None and matches(items, record)
+
+
+def _event_of(record: VersionedRecord) -> DCBSequencedEvent:
+    tags = json.loads(record.headers[LIBRARY_TAGS])
     event = DCBEvent(record.headers[TYPE].decode(), record.value or b"", tags)
-    if items and not any(_matches(event, item) for item in items):
-        return None
     return DCBSequencedEvent(event, record.version + 1)
 
 
-def _matches(event: DCBEvent, item: DCBQueryItem) -> bool:
-    return (not item.types or event.type in item.types) and set(item.tags) <= set(event.tags)
-
-
-def _key_of(tag: str) -> bytes:
-    return _TAG_PREFIX + tag.encode()
+def _conflict(record: VersionedRecord) -> IntegrityError:
+    return IntegrityError(
+        f"event {record.version + 1} of type {record.headers[TYPE].decode()!r} matches the "
+        "condition: read the events again, and retry the decision"
+    )

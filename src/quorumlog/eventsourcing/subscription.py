@@ -1,12 +1,14 @@
 """Waits for new events without polling."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from quorumlog.embedded.background import Stop
-from quorumlog.errors import OutcomeUnknown, Unavailable
+from quorumlog.errors import Closed, NodeTooOld, OutcomeUnknown, Unavailable
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
-from quorumlog.eventstore.ports import RecordReader
+from quorumlog.eventstore.ports import EventLog
+from quorumlog.log.key_index.queries import Items, QueryRead
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import VersionedRecord
 
@@ -17,15 +19,26 @@ _RETRY_S: Final = 1.0
 _log = get_logger(__name__)
 
 
+class Reader(Protocol):
+    """What a follower needs of a ``RecordReader`` (``eventstore/ports.py``)."""
+
+    @property
+    def offset(self) -> int: ...
+
+    def read(self, *, wait: bool) -> Sequence[VersionedRecord]: ...
+
+    def _rewind(self, offset: int) -> None: ...
+
+    def stop(self) -> None: ...
+
+
 class Follower(Generic[E]):
     """Iterates over the events that a reader finds, until it is stopped or its log is closed.
 
     One thread at a time may iterate, and any thread may call ``stop``.
     """
 
-    def __init__(
-        self, reader: RecordReader, event_of: Callable[[VersionedRecord], E | None]
-    ) -> None:
+    def __init__(self, reader: Reader, event_of: Callable[[VersionedRecord], E | None]) -> None:
         """``event_of`` returns None for records that are to be skipped."""
         self._reader = reader
         self._event_of = event_of
@@ -67,3 +80,50 @@ class Follower(Generic[E]):
                 _log.warning("subscription_interrupted", error=str(error))
                 self._stopped.wait(_RETRY_S)
         return ()
+
+
+class QueryReader:
+    """Reads the stored records that match a query, and then all records of another reader."""
+
+    def __init__(self, log: EventLog, items: Items, start: int, following: Reader) -> None:
+        """The query is read from the offset ``start`` up to that of ``following``."""
+        self.offset = start
+        self._log = log
+        self._items = items
+        self._following = following
+        self._query_end = following.offset
+        self._is_stopped = False
+
+    def read(self, *, wait: bool) -> Sequence[VersionedRecord]:
+        while self.offset < self._query_end and not self._is_stopped:
+            try:
+                records = self._read_page()
+            except Closed:
+                return ()
+            if records:
+                return records
+        if self._is_stopped:
+            return ()
+        self._following._rewind(self.offset)
+        records = self._following.read(wait=wait)
+        self.offset = self._following.offset
+        return records
+
+    def _read_page(self) -> Sequence[VersionedRecord]:
+        try:
+            page = self._log._read_query(QueryRead(self._items, self.offset, self._query_end))
+        except NodeTooOld:
+            page = None
+        # A query skips what retention has removed. A reader reports it.
+        if page is None or page.start_offset > self.offset:
+            self._following, self._query_end = self._log._open_reader(self.offset), self.offset
+            return ()
+        self.offset = page.next_offset if page.has_more else self._query_end
+        return [decoded(*stored) for stored in page.records]
+
+    def _rewind(self, offset: int) -> None:
+        self.offset = min(self.offset, offset)
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._following.stop()

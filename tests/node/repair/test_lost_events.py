@@ -182,6 +182,38 @@ async def test_the_eventsourcing_library_ignores_and_replaces_a_snapshot_of_lost
         await asyncio.to_thread(save, b"new")
 
 
+async def test_the_eventsourcing_library_decides_on_no_lost_position(tmp_path):
+    api = pytest.importorskip("eventsourcing.dcb.api")
+    from eventsourcing.persistence import IntegrityError, OperationalError
+
+    from quorumlog.eventsourcing.factory import QuorumlogFactory
+
+    events, query = [api.DCBEvent("paid", b"", ["a"])], api.DCBQuery([api.DCBQueryItem([], ["a"])])
+
+    def decide_again():
+        with closing(earlier), pytest.raises(OperationalError, match="has given up"):
+            recorder.append(events, api.DCBAppendCondition(query, 1))
+        with closing(QuorumlogFactory(settings)) as factory:
+            fresh = factory.dcb_recorder()
+            assert fresh.append(events, api.DCBAppendCondition(query)) == 1
+            assert fresh.append(events, api.DCBAppendCondition(query, 1)) == 2
+            with pytest.raises(IntegrityError, match="event 2 "):
+                fresh.append(events, api.DCBAppendCondition(query, 1))
+            assert [each.position for each in fresh.read(query)] == [1, 2]
+
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=free_address(), gossip=free_address()
+    )
+    settings = {"QUORUMLOG_SERVER": config.listen}
+    with closing(QuorumlogFactory(settings)) as earlier:
+        async with quorumlog.Node(config):
+            recorder = await asyncio.to_thread(earlier.dcb_recorder)
+            assert await asyncio.to_thread(recorder.append, events) == 1
+        await asyncio.to_thread(lose_all, tmp_path)
+        async with quorumlog.Node(config):
+            await asyncio.to_thread(decide_again)
+
+
 async def test_a_lost_offset_continues_with_the_new_records_at_every_port(tmp_path, views):
     listen, gossip, http, kafka = (free_address() for _ in range(4))
     config = quorumlog.NodeConfig(
