@@ -153,3 +153,46 @@ def test_the_command_work_exits_after_the_last_event(tmp_path):
         line = "work app:handle --topic s --consumer-group g --events app:types --no-follow"
         command = [sys.executable, "-m", "quorumlog", *line.split(), "--server", "file:data"]
         assert "a 0 [7]" in subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60)
+
+
+def test_events_without_a_stream_are_delivered_with_their_tags(client, tmp_path):
+    def fields(events):
+        return [(e.stream, e.version, e.tags, e.data) for e in pickle.loads(pickle.dumps(events))]
+
+    expected = [("", 0, {"x", "y"}, Paid(1)), ("", 1, {"x"}, Paid(2)), ("", 2, {"z"}, None)]
+    with client.event_store("s", types=types, subject_keys=tmp_path / "keys") as store:
+        store.append(None, NewEvent(Paid(1), tags=["x", "y"]))
+        store.append(None, NewEvent(Paid(2), subject="ada", tags=["x"]))
+        store.append(None, NewEvent(Paid(3), subject="bob", tags=["z"]))
+        store.forget("bob")
+        of_queue = []
+        with store.queue("q") as queue, store.group_consumer("g") as consumer:
+            assert fields([next(consumer).value for _ in expected]) == expected
+            for _ in expected:
+                job = queue.get(10)
+                of_queue.append(job.value)
+                job.accept()
+        assert fields(of_queue) == fields(list(store.read_all())) == expected
+
+
+@pytest.mark.parametrize("kind", ["queue", "group_consumer", "subscribe"])
+async def test_workers_keep_the_order_of_the_events_without_a_stream(kind):
+    """They may depend on each other by any of their tags."""
+    seen, failed, stop = [], [], asyncio.Event()
+
+    async def handle(delivered):
+        event = delivered if kind == "subscribe" else delivered.value
+        if not failed:
+            failed.append(event)
+            raise OSError
+        seen.append(event.data.amount)
+        if len(seen) == 4:
+            stop.set()
+
+    options = {} if kind == "queue" else {"max_attempts": 2}
+    async with quorumlog.connect_async("memory:") as client:
+        store = client.event_store("s", types=types)
+        await store.append(None, *(NewEvent(Paid(n), tags=[f"n:{n}"]) for n in range(4)))
+        async with getattr(store, kind)("earliest" if kind == "subscribe" else "g") as source:
+            await source.work(handle, concurrency=4, retry_delay_s=0.01, stop=stop, **options)
+    assert seen == [0, 1, 2, 3]

@@ -1,6 +1,7 @@
 """A redrive brings back no deleted event, in queues and in consumer groups."""
 
 import asyncio
+from operator import attrgetter
 
 import pytest
 
@@ -14,13 +15,12 @@ from support.waiting import until
 pytestmark = pytest.mark.filterwarnings("ignore:topic .* still has deleted events")
 
 
-async def work(store, kind, *, fails=False):
-    """Return the stream, version and type of each event that is delivered."""
+async def work(store, kind, *, fails=False, fields=("stream", "version", "type")):
+    """Return these fields of each event that is delivered."""
     got = []
 
     async def handle(delivered):
-        event = delivered.value
-        got.append((event.stream, event.version, event.type))
+        got.append(attrgetter(*fields)(delivered.value))
         if fails:
             raise Reject("no")
 
@@ -83,3 +83,15 @@ async def test_a_deletion_does_not_overtake_the_check_of_an_event(cluster, clien
 
     monkeypatch.setattr(ReadCalls, "read", read_and_delete)
     assert await work(store, "group_consumer") == [("a", 1, STREAM_DELETED)]
+
+
+@pytest.mark.parametrize("kind", ["queue", "group_consumer"])
+@on_nodes(1)
+async def test_events_without_a_stream_return_with_their_tags(cluster, client, kind):
+    store, fields = client.event_store("s"), ("record.key", "position", "version", "tags")
+    await store.append("a", NewEvent({}, "e"))
+    await store.append(None, *(NewEvent({}, "e", tags=["x", tag]) for tag in "yz"))
+    expected = [(b"", 1, 0, {"x", "y"}), (b"", 2, 1, {"x", "z"}), (b"a", 0, 0, set())]
+    assert sorted(await work(store, kind, fails=True, fields=fields)) == expected
+    assert await client.group("g").redrive("s") == 3
+    assert sorted(await work(store, kind, fields=fields)) == expected

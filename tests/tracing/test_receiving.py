@@ -187,7 +187,8 @@ def test_a_handler_in_a_thread_continues_the_trace_also_after_a_redrive(spans, c
     assert [parent_of(span) for span in spans.named("query")] == list(map(id_of, attempts))
 
 
-def test_the_handler_of_a_projection_continues_the_trace(spans, client, topic, tmp_path):
+@pytest.mark.parametrize("stream", ["account", None])
+def test_the_handler_of_a_projection_continues_the_trace(spans, client, topic, tmp_path, stream):
     projection = Projection("totals")
 
     @projection.on("paid")
@@ -196,7 +197,7 @@ def test_the_handler_of_a_projection_continues_the_trace(spans, client, topic, t
             assert event.metadata == {}
 
     with client.event_store(topic) as store:
-        store.append("account", NewEvent({}, "paid"), expected=None)
+        store.append(stream, NewEvent({}, "paid", tags=["x"]), expected=None)
         ProjectionRunner(projection, store, tmp_path / "db").catch_up()
     span = spans.one("process")
     assert messaging(span) == {"offset": 0, "group": "totals"}

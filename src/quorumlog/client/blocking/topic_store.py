@@ -68,7 +68,8 @@ class TopicEventStore(EventStore):
         use ``group_consumer``.
 
         An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
-        The arguments are those of ``client.queue``. Close the queue before the store.
+        Events without a stream count as one stream. The arguments are those of ``client.queue``.
+        Close the queue before the store.
         """
         return self._queue(
             group,
