@@ -1,8 +1,8 @@
 """Serves ConsumeSelected: sends a client only the batches that have a record it waits for.
 
 A client that follows a few event streams of a large topic needs that. It names them with
-*selectors*: a key, a prefix of keys, or the value of a header. It can add and remove selectors
-while the call runs. The replica wakes the stream when it applies a selected batch
+*selectors*: a key, a prefix of keys, the value of a header, or tags. It can add and remove
+them while the call runs. The replica wakes the stream when it applies a selected batch
 (``partition/selections.py``). The stream keeps no batches: it reads them from the log when
 its client has room. Three offsets tell it what to read::
 
@@ -30,7 +30,8 @@ from quorumlog.broker.response_memory import CallHold, Hold, Purpose
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.format.page import pages_of
-from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.log.key_index.queries import check_size
+from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorIndex, TagSelector
 from quorumlog.partition.selections import Selections
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
@@ -41,6 +42,8 @@ from quorumlog.types import Buffer
 MAX_SELECTORS: Final = 100_000
 MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024
 """The limit for all selectors of one stream together."""
+_TERM_OVERHEAD_BYTES: Final = 64
+"""What each tag and type of a selector counts beside its length."""
 _MAX_SEARCHES: Final = 16
 """A response ends after this number of pages, or parts of compressed ones. So a question does not
 wait for the decompression of gigabytes."""
@@ -131,10 +134,10 @@ class SelectionStream:
                 self._asked = max(self._asked, request.number)
                 self._wakeup.notify()
 
-    def _add(self, selector: Selector) -> None:
+    def _add(self, selector: AnySelector) -> None:
         if selector in self._selectors:
             return
-        self._selector_bytes += len(selector.value) + len(selector.header)
+        self._selector_bytes += _size_bytes(selector)
         if len(self._selectors) >= MAX_SELECTORS or self._selector_bytes > MAX_SELECTOR_BYTES:
             raise InvalidArgument(
                 f"a stream may have {MAX_SELECTORS} selectors with {MAX_SELECTOR_BYTES} bytes in "
@@ -144,9 +147,9 @@ class SelectionStream:
         if self._partition is not None:
             self._partition.selectors.add(selector, self)
 
-    def _remove(self, selector: Selector) -> None:
+    def _remove(self, selector: AnySelector) -> None:
         if selector in self._selectors:
-            self._selector_bytes -= len(selector.value) + len(selector.header)
+            self._selector_bytes -= _size_bytes(selector)
             self._selectors.discard(selector, None)
             if self._partition is not None:
                 self._partition.selectors.discard(selector, self)
@@ -228,5 +231,14 @@ class SelectionStream:
                     await self._wakeup.wait()
 
 
-def _selector_of(message: pb.Selector) -> Selector:
+def _selector_of(message: pb.Selector) -> AnySelector:
+    if message.tags:
+        check_size(1, len(message.tags) + len(message.types))
+        return TagSelector(frozenset(message.tags), frozenset(message.types))
     return Selector(message.value, message.is_prefix and not message.header, message.header)
+
+
+def _size_bytes(selector: AnySelector) -> int:
+    if isinstance(selector, TagSelector):
+        return sum(len(term) + _TERM_OVERHEAD_BYTES for term in (*selector.tags, *selector.types))
+    return len(selector.value) + len(selector.header)

@@ -58,7 +58,7 @@ from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import MAX_VERSION, Index, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.queries import Items
+    from quorumlog.log.key_index.queries import Items, SearchCondition
 
 T = TypeVar("T")
 
@@ -652,17 +652,17 @@ class KeyIndex:
         return None if offset is None or offset < self.start_offset else offset
 
     def find(
-        self, selectors: Sequence[Selector], offsets: range, limit: int, *, reverse: bool = False
+        self, condition: "SearchCondition", offsets: range, limit: int, *, reverse: bool = False
     ) -> Found:
-        """Search ``offsets``, which is not empty, for up to ``limit`` records with keys that any of
-        ``selectors`` selects. What the index lacks so far is to be scanned. Raises StorageError."""
+        """Search ``offsets``, which is not empty, for up to ``limit`` records with keys that meet
+        ``condition``. What the index lacks so far is to be scanned. Raises StorageError."""
         try:
-            return self.ask(partial(self._find_any, selectors, offsets, limit, reverse))
+            return self.ask(partial(self._find_any, condition, offsets, limit, reverse))
         except IndexBehind:
             return Found(offsets, None)
 
     def _find_any(
-        self, selectors: Sequence[Selector], offsets: range, limit: int, reverse: bool
+        self, condition: "SearchCondition", offsets: range, limit: int, reverse: bool
     ) -> Found:
         end = offsets.stop
         if self._covered.last_index < self._log.last_index:
@@ -670,6 +670,12 @@ class KeyIndex:
         searched, rest = range(offsets.start, end), range(end, offsets.stop)
         if not searched or (reverse and rest):
             return Found(rest, None)
+        if isinstance(condition, Sequence):
+            return self.search(condition, searched, limit, reverse=reverse)
+        # Only now that the end is fixed: `rarest` omits the items that have no records so far.
+        selectors = self.rarest(condition.items, searched.start)
+        if selectors is None:
+            return Found(offsets, None)
         return self.search(selectors, searched, limit, reverse=reverse)
 
     def search(

@@ -55,6 +55,19 @@ class QueryItem(NamedTuple):
 Items = Sequence[QueryItem]
 
 
+class AnyItem:
+    """A query as the condition of a search. The index chooses what to look up for each item."""
+
+    __slots__ = ("items",)
+
+    def __init__(self, items: Items) -> None:
+        self.items = items
+
+
+SearchCondition = Sequence[Selector] | AnyItem
+"""A record meets it if any of the selectors selects it, or if it matches any of the items."""
+
+
 def matches(items: Items, record: VersionedRecord) -> bool:
     key, headers = record.key, record.headers
     name, its_tags = headers.get(TYPE), None

@@ -11,20 +11,23 @@ embedded logs take the same steps:
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence, Sized
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from quorumlog.errors import InvalidArgument
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.queries import AnyItem, SearchCondition, add_items, items_of
 from quorumlog.log.key_index.reading import EncodedRecord, decoded
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Entry, Found
 from quorumlog.types import Offset
 
-Find = Callable[[Sequence[Selector], range, int], Found]
+Find = Callable[[SearchCondition, range, int], Found]
 """As ``KeyIndex.find``."""
 
 _MAX_CONDITIONS: Final = 8
 _MAX_SELECTORS: Final = 1024
-"""A search with more is not worth its lookups, and its reader scans."""
+"""More are not worth their lookups. A query has its own limits."""
 
 LOCAL_COST: Final = 16
 """A scan passes about this many records in the time that it takes to read one at its offset."""
@@ -38,9 +41,9 @@ _MAX_ENTRIES: Final = 256
 
 class Search(NamedTuple):
     """Before the offset ``end``, a reader needs only the records with keys that meet all
-    ``conditions``. A record meets one if any of its selectors selects it."""
+    ``conditions``. At most one of them is a query."""
 
-    conditions: Sequence[Sequence[Selector]]
+    conditions: Sequence[SearchCondition]
     end: int
 
     @staticmethod
@@ -49,17 +52,23 @@ class Search(NamedTuple):
         given = [each.selectors for each in message.conditions[: _MAX_CONDITIONS + 1]]
         if not _is_within_limits(given):
             return None
-        conditions = [
+        conditions: list[SearchCondition] = [
             [Selector(each.value, each.is_prefix, each.header) for each in selectors]
             for selectors in given
         ]
+        if message.items:
+            with suppress(InvalidArgument):  # it is too large, and only a hint
+                conditions.insert(0, AnyItem(items_of(message.items)))
         return Search(conditions, message.end_offset)
 
     def add_to(self, message: Any) -> None:
         """Fill an empty ``FetchSearch``."""
         message.end_offset = self.end
-        for selectors in self.conditions:
-            message.conditions.add(selectors=[each._asdict() for each in selectors])
+        for condition in self.conditions:
+            if isinstance(condition, AnyItem):
+                add_items(condition.items, message.items)
+            else:
+                message.conditions.add(selectors=[each._asdict() for each in condition])
 
 
 def _is_within_limits(conditions: Sequence[Sized]) -> bool:
@@ -70,8 +79,11 @@ class Searcher:
     """Decides for one reader at which offsets a search may pay."""
 
     def __init__(self, search: Search) -> None:
-        self._search = search
-        self._scan_end = 0 if _is_within_limits(search.conditions) else search.end
+        conditions = search.conditions
+        if not _is_within_limits([each for each in conditions if not isinstance(each, AnyItem)]):
+            conditions = [each for each in conditions if isinstance(each, AnyItem)]
+        self._search = Search(conditions, search.end)
+        self._scan_end = 0 if conditions else search.end
         self._had_records = False
 
     def search_at(self, offset: int, wanted: ReadFilter | None) -> Search | None:
@@ -96,8 +108,8 @@ def plan(
     best, best_share = None, 1 / cost
     # The index may do better later: with a larger limit, or when it is rebuilt.
     scan_end = min(offsets.stop, offsets.start + limit * cost)
-    for selectors in search.conditions:
-        found = find(selectors, offsets, limit)
+    for condition in search.conditions:
+        found = find(condition, offsets, limit)
         if found.offsets is None:
             scan_end = min(scan_end, found.searched.stop)
             continue

@@ -3,13 +3,15 @@
 import asyncio
 import sqlite3
 from contextlib import closing
+from functools import reduce
 from itertools import takewhile
+from operator import or_
 
 import pytest
 
 import quorumlog
 from quorumlog.cli.main import run
-from quorumlog.eventstore import Event, NewEvent, backward
+from quorumlog.eventstore import Event, NewEvent, Query, backward
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import DamagedIndex, Found
@@ -52,6 +54,7 @@ def batches():
                 "usual" if n % 40 else "rare",
                 correlation_id=f"request-{n % 199}",
                 timestamp=TIME_MS + n,
+                tags=["all", f"number:{n % 500}", "zone"],
             ),
         )
         for n in range(COUNT)
@@ -119,6 +122,35 @@ def test_rare_events_are_found_without_reading_the_others(store, pages):
         middle = expected[5].offset
         assert records(store.read_all(middle, **filters)) == expected[5:]
         assert records(store.read_all(middle, reverse=True, **filters)) == expected[5::-1]
+
+
+@pytest.mark.parametrize("is_on_disk", [False, True])
+def test_each_item_of_a_query_costs_what_its_rarest_condition_finds(
+    open_store, pages, tmp_path, is_on_disk
+):
+    store = open_store(tmp_path if is_on_disk else None)
+    fill(store)
+    store.append("gone", NewEvent(0, "usual"))
+    store.delete("gone")
+    await_index(store)
+    unknown = [Query(["usual"], ["all", f"number:-{n}", "zone"]) for n in range(998)]
+    seventh = Query(["usual"], ["all", "number:7", "zone"])
+    for query, expected in [
+        (seventh, range(7, COUNT, 500)),
+        (seventh | Query(["last"]), [*range(7, COUNT, 500), COUNT]),
+        (Query(["rare"], ["all"]) | Query(tags=["unknown"]), range(0, COUNT, 40)),
+        (Query(tags=["all"], stream="invoice-0") | Query(["unknown"]), range(108, COUNT, 303)),
+        (reduce(or_, unknown) | seventh, range(7, COUNT, 500)),
+        (Query(stream="gone"), [COUNT + 1, COUNT + 2]),
+    ]:
+        pages.clear()
+        assert [event.position for event in store.read_all(query=query)] == [*expected]
+        found = records(store.read_all(query=query, reverse=True))
+        with store.subscribe(query=query) as subscription:
+            assert records(subscription) == found[::-1]
+            assert subscription.position == COUNT + 3
+        assert [record.offset for record in found] == [*expected][::-1]
+        assert sum(pages) < 3 * len(expected) + 200
 
 
 def test_other_filters_return_what_a_scan_does(store):
@@ -230,6 +262,18 @@ def test_a_projection_reads_its_types_and_stores_the_newest_position(catch_up, t
     catch_up(projection, tmp_path / "model")
     assert seen == [*range(0, COUNT, 40)]
     assert sum(pages) < 200
+    with closing(sqlite3.connect(tmp_path / "model")) as db:
+        assert db.execute("SELECT position FROM quorumlog_projections").fetchall() == [(COUNT + 1,)]
+
+
+@pytest.mark.parametrize("catch_up", [catch_up_in_thread, catch_up_in_task])
+def test_a_projection_reads_its_query_and_stores_the_newest_position(catch_up, tmp_path, pages):
+    query = Query(tags=["all", "number:7"]) | Query(["rare"], ["number:0"])
+    projection, seen = Projection("p", query=query), []
+    projection.on("usual", "rare", "last")(lambda event, db: seen.append(event.position))
+    catch_up(projection, tmp_path / "model")
+    assert seen == sorted([*range(7, COUNT, 500), *range(0, COUNT, 1000)])
+    assert sum(pages) < 50
     with closing(sqlite3.connect(tmp_path / "model")) as db:
         assert db.execute("SELECT position FROM quorumlog_projections").fetchall() == [(COUNT + 1,)]
 

@@ -32,6 +32,7 @@ _ONE_PAGE = "The response has everything, and names no further page."
 _OF_THE_PLAN = "The client returns it with the plan that it confirms, and no node reads it."
 _USES_ATTEMPTS = "The job uses an attempt. A refusal would end the call, so that all jobs use one."
 _NO_LOSSES = "Only leaders of release 0.6 notice a loss. The plan of a recovery says so."
+_SELECTS_ALL = "The other fields select all records with a key, and the client filters."
 _NO_BODY_CHECK = "Earlier releases never check the bodies of a fetch."
 
 NEEDS_LEVEL_0_3 = {"quorumlog.v1.AppendKeyedRequest.unless", "quorumlog.v1.ReadKeyRequest.query"}
@@ -54,6 +55,9 @@ HARMLESS = {
     "quorumlog.v1.ReadKeyRequest.seen_offsets": _NO_LOSSES,
     "quorumlog.v1.ReadKeyRequest.more": "The client sends each of them alone.",
     "quorumlog.v1.FetchRequest.search": "The node returns all records, and the client filters.",
+    "quorumlog.v1.FetchSearch.items": "The node returns more records, and the client filters.",
+    "quorumlog.v1.Selector.tags": _SELECTS_ALL,
+    "quorumlog.v1.Selector.types": _SELECTS_ALL,
     "quorumlog.v1.DescribeTopicRequest.brief": "The response has more, and may take longer.",
     "quorumlog.v1.PartitionRecovery.records_loss": _OF_THE_PLAN,
     "quorumlog.v1.PartitionRecovery.removed_retention_records": _OF_THE_PLAN,

@@ -44,11 +44,10 @@ from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.page_read import IdRead, PageRead, Reading, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead, SearchCondition
 from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
 from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
-from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.log.positions.writer import PositionWriter
@@ -422,10 +421,10 @@ class KeyedLog:
             reading.committed = self._committed()
             return None
 
-    def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
+    def find(self, condition: SearchCondition, offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``. It does not wait for the index: what that lacks is to be scanned.
         Raises StorageError and Closed."""
-        found = self._index.find(selectors, offsets, limit)
+        found = self._index.find(condition, offsets, limit)
         if self._index.is_damaged or self._index.first_unchecked is not None:
             self._thread.written()
         self._check_not_closed()

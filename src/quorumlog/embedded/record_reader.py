@@ -38,9 +38,10 @@ from quorumlog.errors import (
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.compression import first_batches
+from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.reading import EncodedRecords, read_entries, records_in
 from quorumlog.log.key_index.search import Hits, Search, Searcher, plan
-from quorumlog.log.key_index.selectors import Selector, selected
+from quorumlog.log.key_index.selectors import AnySelector, Selector, selected
 from quorumlog.log.log import Log
 from quorumlog.scalars import thread_timeout
 from quorumlog.types import Index, Offset, VersionedRecord
@@ -202,7 +203,7 @@ class BaseReader:
         self._place = Place(start)
         self._limit = limit
         self._watches = watches
-        self._selectors: Collection[Selector] = ()
+        self._selectors: Collection[AnySelector] = ()
 
     def filter_by(self, wanted: ReadFilter) -> None:
         """Read only the matching records, and end at ``end_offset``."""
@@ -214,14 +215,14 @@ class BaseReader:
         """Only partitions record their losses."""
         return ()
 
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+    def _search_for(self, conditions: Sequence[SearchCondition], end: int) -> None:
         self._chunks.searcher = Searcher(Search(conditions, end))
 
     def _end_at(self, offset: int) -> None:
         self._chunks.end_offset = Offset(min(offset, self.end_offset))
         self._limit = partial(Offset, self.end_offset)
 
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+    def wait_only_for(self, selectors: Collection[AnySelector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects."""
         self._selectors = selectors
 

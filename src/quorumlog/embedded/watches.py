@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from threading import RLock
 
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.log.key_index.selectors import AnySelector, SelectorIndex
 from quorumlog.log.log import Log
 
 
@@ -73,7 +73,9 @@ class Watches:
         self._has_ended = False
 
     @contextmanager
-    def watch(self, selectors: Collection[Selector], wake: Callable[[], None]) -> Iterator[Watch]:
+    def watch(
+        self, selectors: Collection[AnySelector], wake: Callable[[], None]
+    ) -> Iterator[Watch]:
         """A watch for ``selectors`` that lasts until the end of the block. Any thread may call
         ``wake``."""
         watch = Watch(wake)

@@ -14,8 +14,8 @@ from typing import Protocol
 
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead
-from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead, SearchCondition
+from quorumlog.log.key_index.selectors import AnySelector
 from quorumlog.types import (
     ExpectedVersions,
     Offset,
@@ -42,7 +42,7 @@ class RecordReader(Protocol):
     @property
     def losses(self) -> Sequence[range]: ...
 
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+    def wait_only_for(self, selectors: Collection[AnySelector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects, without
         being woken for them. Empty: skip none."""
         ...
@@ -51,7 +51,7 @@ class RecordReader(Protocol):
         """Read only the matching records, and end at ``end_offset``."""
         ...
 
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+    def _search_for(self, conditions: Sequence[SearchCondition], end: int) -> None:
         """Let ``read`` omit records before the offset ``end`` that fail any of ``conditions``
         (``log/key_index/search.py``). It may still return them."""
         ...
@@ -142,11 +142,11 @@ class AsyncRecordReader(Protocol):
     @property
     def losses(self) -> Sequence[range]: ...
 
-    def wait_only_for(self, selectors: Collection[Selector]) -> None: ...
+    def wait_only_for(self, selectors: Collection[AnySelector]) -> None: ...
 
     def filter_by(self, wanted: ReadFilter) -> None: ...
 
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None: ...
+    def _search_for(self, conditions: Sequence[SearchCondition], end: int) -> None: ...
 
     def _end_at(self, offset: int) -> None: ...
 

@@ -21,9 +21,9 @@ from quorumlog.eventstore.translation import (
     stream_prefix,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.queries import Items, matches
+from quorumlog.log.key_index.queries import AnyItem, Items, QueryItem, SearchCondition, matches
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
-from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.selectors import AnySelector, Selector, TagSelector
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.runtime.checks import wrong_type
 from quorumlog.types import VersionedRecord
@@ -51,9 +51,15 @@ class EventFilter:
     ) -> None:
         """``wanted`` is None for all types, and ``items`` without a query. Raises UnknownEventType
         and InvalidArgument."""
-        self._items = items
         self._types = types
         self._names = None if wanted is None else types._names_of(wanted)
+        if items and all(item.types for item in items):
+            # Nodes of release 0.7 can search for types, and lazy events know theirs.
+            names = frozenset().union(*[item.types for item in items])
+            self._names = names if self._names is None else names & self._names
+            if not any(item.tags or item.key is not None for item in items):
+                items = None
+        self._items = None if items and QueryItem() in items else items
         self._prefix = stream_prefix(prefix)
         self._key = None if stream is None else stream_key(stream)
         self._kinds: Kinds | None = None
@@ -78,9 +84,9 @@ class EventFilter:
         if conditions := self._conditions():
             reader._search_for(conditions, _NO_END)
 
-    def _conditions(self) -> list[list[Selector]]:
+    def _conditions(self) -> list[SearchCondition]:
         """What the key index can search for, with the cheapest search first."""
-        conditions = []
+        conditions: list[SearchCondition] = [AnyItem(self._items)] if self._items else []
         if self._key is not None:
             conditions.append([Selector(self._key)])
         if self._correlation_id is not None:
@@ -92,7 +98,7 @@ class EventFilter:
         return conditions
 
     @property
-    def selectors(self) -> list[Selector]:
+    def selectors(self) -> Sequence[AnySelector]:
         """What a reader may wait for. They select at least the matching records. Empty: any record
         may match.
         """
@@ -100,6 +106,8 @@ class EventFilter:
             return [Selector(self._key)]
         if self._correlation_id is not None:
             return [Selector(self._correlation_id, header=CORRELATION_ID)]
+        if self._items:
+            return [*dict.fromkeys(each for item in self._items for each in _selectors_of(item))]
         if self._prefix:
             return [Selector(self._prefix, is_prefix=True)]
         return type_selectors(self._names or ())
@@ -182,7 +190,7 @@ class SubjectFilter(EventFilter):
     def __init__(self, types: EventTypes) -> None:
         super().__init__(types, None, "")
 
-    def _conditions(self) -> list[list[Selector]]:
+    def _conditions(self) -> list[SearchCondition]:
         return [[Selector(b"", is_prefix=True, header=SUBJECT)]]
 
 
@@ -199,6 +207,13 @@ def filter_items(types: EventTypes, query: object) -> Items | None:
 
 def type_selectors(names: Iterable[bytes]) -> list[Selector]:
     return [Selector(name, header=TYPE) for name in sorted(names)]
+
+
+def _selectors_of(item: QueryItem) -> Sequence[AnySelector]:
+    """``item`` has a condition."""
+    if item.key is not None:
+        return [Selector(item.key)]
+    return [TagSelector(item.tags, item.types)] if item.tags else type_selectors(item.types)
 
 
 def _selected(records: Iterable[EncodedRecord], selector: Selector) -> Iterator[EncodedRecord]:

@@ -7,7 +7,7 @@ signal. A task opens its reader later, and cancels the read, which then has read
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any
@@ -16,13 +16,14 @@ from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
-from quorumlog.eventstore.selection import EventFilter, type_selectors
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.handlers.defaults import (
     DEFAULT_BATCH_WAIT_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RECORD_GRACE_S,
     DEFAULT_RETRY_DELAY_S,
 )
+from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.runtime.pacer import Pacer
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
@@ -73,7 +74,8 @@ class Subscription:
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
-        set. The events of a stream keep their order. ``CaughtUp`` is skipped.
+        set. The events of a stream keep their order, and so do all events without a stream.
+        ``CaughtUp`` is skipped.
 
         ``position`` never passes an unfinished event, also if the handler's exception is raised
         here. ``GroupConsumer.work`` describes the other arguments.
@@ -127,9 +129,9 @@ class Subscription:
         """Whether :meth:`stop` was called."""
         return self._cursor.is_stopped
 
-    def _need_only(self, types: Iterable[str], end: int) -> None:
-        """Before the position ``end``, events of other types may be omitted."""
-        self._reader._search_for([type_selectors(map(str.encode, types))], end)
+    def _need_only(self, conditions: Sequence[SearchCondition], end: int) -> None:
+        """Before the position ``end``, events that fail a condition may be omitted."""
+        self._reader._search_for(conditions, end)
 
     def _fill(self, timeout_s: float | None = None) -> None:
         """Wait until the cursor has an item, or the subscription has ended."""
@@ -226,7 +228,8 @@ class AsyncSubscription:
         log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each event, until :meth:`stop` is called or the event ``stop`` is
-        set. The events of a stream keep their order. ``CaughtUp`` is skipped.
+        set. The events of a stream keep their order, and so do all events without a stream.
+        ``CaughtUp`` is skipped.
 
         ``position`` never passes an unfinished event, also if the handler's exception is raised
         here. ``GroupConsumer.work`` describes the other arguments.
@@ -284,10 +287,10 @@ class AsyncSubscription:
         """Whether :meth:`stop` was called."""
         return self._cursor.is_stopped
 
-    async def _need_only(self, types: Iterable[str], end: int) -> None:
-        """Before the position ``end``, events of other types may be omitted."""
+    async def _need_only(self, conditions: Sequence[SearchCondition], end: int) -> None:
+        """Before the position ``end``, events that fail a condition may be omitted."""
         reader, _ = self._opened or await self._open()
-        reader._search_for([type_selectors(map(str.encode, types))], end)
+        reader._search_for(conditions, end)
 
     async def _fill(self, timeout_s: float | None = None) -> None:
         """Wait until the cursor has an item, or the subscription has ended."""

@@ -35,8 +35,8 @@ from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex
+from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.recent import PreparedBatch, RecentKeys
-from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
@@ -401,10 +401,10 @@ class PartitionKeyIndex:
         if self.is_closing or self.replica.log.is_closed:
             raise NotLeader("this node has closed the key index of the partition") from error
 
-    def find(self, selectors: Sequence[Selector], offsets: range, limit: int) -> Found:
+    def find(self, condition: SearchCondition, offsets: range, limit: int) -> Found:
         """As ``KeyIndex.find``, for any thread. If the index fails, the caller has to scan."""
         with suppress(StorageError):
-            found = self._index.find(selectors, offsets, limit)
+            found = self._index.find(condition, offsets, limit)
             if not self.is_closing:
                 return found
         return Found(offsets, None)

@@ -194,7 +194,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             with suppress(Closed):  # which ends the subscription too
                 # The newest event is read in any case, because its position is the one to store.
                 newest = await self._store._newest_position(subscription.position)
-                await subscription._need_only(self._handled_types, newest)
+                await subscription._need_only(self._conditions(), newest)
             while not projection_loop.wakeup.is_stopped:
                 try:
                     items = await subscription.next_batch(projection_loop.poll_s)

@@ -4,9 +4,12 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 
+from quorumlog import lazy
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.selection import filter_items, type_selectors
+from quorumlog.log.key_index.queries import AnyItem, SearchCondition, matches
 from quorumlog.runtime.callables import check_plain, ran
 from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
@@ -70,12 +73,20 @@ class Projection:
     Args:
         name: identifies the projection in its database: letters, digits, ``-``, ``_`` and
             ``.``, at most 100.
-        version: increase it after a change of the tables or handlers. The runner then applies
-            all events again to new tables, which replace the earlier ones at the end.
+        version: increase it after a change of the tables, handlers or query. The runner then
+            applies all events again to new tables, which replace the earlier ones at the end.
         types: the registered classes of the event store, so that handlers can name them.
+        query: the handlers get only the events that match it.
     """
 
-    def __init__(self, name: str, *, version: int = 1, types: EventTypes | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        version: int = 1,
+        types: EventTypes | None = None,
+        query: "lazy.Query | None" = None,
+    ) -> None:
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise ConfigError(
                 "the name of a projection must have 1 to 100 letters, digits, '-', '_' and '.', "
@@ -88,6 +99,7 @@ class Projection:
         self.version: Final = version
         self._tables: dict[str, Table] = {}
         self._types = types or EventTypes()
+        self._items = filter_items(self._types, query)
         self._handlers: dict[str, _Registered] = {}
         self._setup: list[Callable[[Any], object]] = []
 
@@ -104,10 +116,17 @@ class Projection:
         found = self._handlers.get(event.type)
         if found is None or (event.is_erased and not found.takes_erased):
             return None
+        if self._items is not None and not matches(self._items, event.record):
+            return None
         if hooks.tracer is hooks.NO_TRACER:  # an empty span takes a tenth of the time of an event
             return found.handler(event, handle)
         with hooks.tracer.process(event, self.name):
             return found.handler(event, handle)
+
+    def _conditions(self) -> list[SearchCondition]:
+        """Each event that a handler gets meets these."""
+        handled = type_selectors(map(str.encode, self._handlers))
+        return [handled] if self._items is None else [AnyItem(self._items), handled]
 
     def table(self, name: str, columns: str | None = None) -> str:
         """Declare a table, and return its name for handlers, such as ``orders_v1``.

@@ -189,7 +189,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
             with suppress(Closed):  # which ends the subscription too
                 # The newest event is read in any case, because its position is the one to store.
                 newest = self._store._newest_position(subscription.position)
-                subscription._need_only(self._handled_types, newest)
+                subscription._need_only(self._conditions(), newest)
             while not projection_loop.wakeup.is_stopped:
                 try:
                     items = subscription.next_batch(projection_loop.poll_s)

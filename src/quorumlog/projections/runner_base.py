@@ -73,7 +73,7 @@ class RunnerBase(Generic[Store]):
         options = Options(attempts, set_aside, keep_replaced, wait_for_lock, timeout_s)
         source = database_source(database)
         self._store = store
-        self._handled_types = projection._handlers.keys()
+        self._conditions = projection._conditions
         self._projection_loop = ProjectionLoop(projection, source, options, SystemClock())
         self._has_started = False
         self._affinity = Affinity("this projection runner")

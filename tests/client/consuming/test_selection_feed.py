@@ -11,7 +11,7 @@ from quorumlog import OutcomeUnknown, TopicRecreated, Unavailable, UnknownTopic
 from quorumlog.api.reading import selection_stream
 from quorumlog.broker.broker import Broker
 from quorumlog.client.consuming import selection_feed
-from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
+from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent, Query
 from support.coordinators import in_cluster, new_client, on_nodes
 
 
@@ -93,6 +93,27 @@ def test_idle_subscriptions_cause_no_work_for_an_append(reads, allow_follower):
     in_cluster(scenario)
 
 
+@on_nodes(1)
+async def test_a_subscription_by_tags_causes_no_work_for_other_events(cluster, client, reads):
+    store = client.event_store("s")
+    await store.append("other", noted())
+    tasks = [await waiting(store, query=Query(["noted"], ["all", tag, "zone"])) for tag in "mn"]
+    await asyncio.sleep(1)
+    reads.clear()
+    for _ in range(5):
+        await store.append(None, NewEvent(0, "noted", tags=["all", "zone"]))
+        await store.append(None, NewEvent(0, "noted", tags=["m", "n"]))
+        await store.append(None, NewEvent(0, "other", tags=["all", "m", "zone"]))
+    assert reads.total() <= 1, "at most a heartbeat"
+    await store.append(None, NewEvent(1, "noted", tags=["all", "m", "zone"]))
+    assert (await tasks[0]).data == 1
+    await asyncio.sleep(2 * selection_feed.LINGER_S + 10)
+    selections = cluster.replica(leader_of(cluster), cluster.metadata.partition("s", 0).group)
+    assert len(selections.state_machine.selections.selectors) == 1
+    await store.append(None, NewEvent(2, "noted", tags=["all", "n", "zone"]))
+    assert (await tasks[1]).data == 2
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_no_event_is_lost_or_repeated_while_nodes_fail(seed, monkeypatch):
@@ -118,6 +139,7 @@ def test_no_event_is_lost_or_repeated_while_nodes_fail(seed, monkeypatch):
         store = client.event_store("s")
         await store.append("other", noted())
         choices = [*({"stream": each} for each in "abcd"), {"prefix": "a"}, {"types": ["rare"]}] * 2
+        choices += [{"query": Query(tags=["a", "rare"])}, {"query": Query(["rare"], ["b"])}]
         readers = [asyncio.ensure_future(read(store, chosen)) for chosen in choices]
         for number in range(120):
             if number == 40:
@@ -127,9 +149,13 @@ def test_no_event_is_lost_or_repeated_while_nodes_fail(seed, monkeypatch):
                 cluster.isolate(rng.choice([*cluster.nodes.values()]), 8.0)
             streams = rng.choices([*"abcd", "ab", "other"], k=rng.randint(1, 3))
             kind = rng.choice(["rare", "noted", "noted"])
-            await store.append_batch([(each, NewEvent(number, kind)) for each in streams])
+            await store.append_batch(
+                [(each, NewEvent(number, kind, tags=[each, kind])) for each in streams]
+            )
             await asyncio.sleep(rng.choice([0, 0.02, 0.2]))
-        await store.append_batch([(each, NewEvent("end", "rare")) for each in "abcd"])
+        await store.append_batch(
+            [(each, NewEvent("end", "rare", tags=[each, "rare"])) for each in "abcd"]
+        )
         for chosen, reader in zip(choices, readers, strict=True):
             events = store.read(**chosen) if "stream" in chosen else store.read_all(**chosen)
             assert await reader == [event async for event in events]

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 from quorumlog.client.events.topic_reader import TopicReader
 from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.queries import SearchCondition
+from quorumlog.log.key_index.selectors import AnySelector
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.cursor import Stoppable
 from quorumlog.types import (
@@ -51,13 +52,13 @@ class SyncTopicReader:
     def filter_by(self, wanted: ReadFilter) -> None:
         self._reader.filter_by(wanted)
 
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+    def _search_for(self, conditions: Sequence[SearchCondition], end: int) -> None:
         self._reader._search_for(conditions, end)
 
     def _end_at(self, offset: int) -> None:
         self._reader._end_at(offset)
 
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+    def wait_only_for(self, selectors: Collection[AnySelector]) -> None:
         self._reader.wait_only_for(selectors)
 
     def _rewind(self, offset: int) -> None:

@@ -2,7 +2,7 @@
 
 A program can have thousands of subscriptions, each for one stream or type of events. If each
 fetched all new batches, every append would be sent and decoded thousands of times. So they share a
-*feed*. A reader names its records with *selectors* (a key, a prefix or a header), and gets a
+*feed*. A reader names its records with *selectors* (a key, prefix, header or tags), and gets a
 *slot*, in which the feed collects them. ``TopicReader`` (``events/topic_reader.py``) reads it.
 
 The node sends only the batches that one of the selectors matches (``ConsumeSelected``), and only
@@ -29,8 +29,9 @@ from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.format.batch import Kind, iterate_batches
+from quorumlog.log.format.indexed import TAGS
 from quorumlog.log.key_index.reading import EncodedRecords
-from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.log.key_index.selectors import AnySelector, Selector, SelectorIndex, TagSelector
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.leader_watch import Wait
 from quorumlog.protocol.topic_id import TopicId
@@ -49,6 +50,11 @@ _RECORD_OVERHEAD_BYTES: Final = 500
 _RETRY_S: Final = (0.05, 30.0)
 """The first and the longest time between two streams."""
 
+_ALL_EVENTS: Final = Selector(b"", is_prefix=True)
+_UNUSED: Final = Selector(b"", header=TAGS)
+"""A node before release 0.8 ignores tags, and adds the first of these instead. It removes only the
+second, because other slots with tags may still need all events."""
+
 
 class Slot:
     """The place of one reader in a feed. It gets the selected records from ``start`` on.
@@ -59,7 +65,7 @@ class Slot:
         error: why the feed has ended.
     """
 
-    def __init__(self, feed: "Feed", selectors: Collection[Selector]) -> None:
+    def __init__(self, feed: "Feed", selectors: Collection[AnySelector]) -> None:
         self.feed = feed
         self.selectors = selectors
         self.start: int | None = None
@@ -106,7 +112,7 @@ class Feed:
         self._now_s = asyncio.get_running_loop().time
         self._slots: dict[Slot, None] = {}
         self._selectors: SelectorIndex[Slot] = SelectorIndex()
-        self._changed: dict[Selector, None] = {}
+        self._changed: dict[AnySelector, None] = {}
         """The selectors that were added or removed, and are not sent yet."""
         self._asking: dict[Slot, int] = {}
         """The question that each slot waits for."""
@@ -118,7 +124,7 @@ class Feed:
 
     # -- for readers ---------------------------------------------------------------------------
 
-    def join(self, selectors: Collection[Selector]) -> Slot:
+    def join(self, selectors: Collection[AnySelector]) -> Slot:
         slot = Slot(self, selectors)
         self._slots[slot] = None
         for selector in selectors:
@@ -329,8 +335,13 @@ class Feed:
         )
         for selector in [*islice(self._changed, _SELECTORS_PER_REQUEST)]:
             del self._changed[selector]
-            listed = request.add if selector in self._selectors else request.remove
-            listed.add(value=selector.value, is_prefix=selector.is_prefix, header=selector.header)
+            is_added = selector in self._selectors
+            listed = request.add if is_added else request.remove
+            if isinstance(selector, TagSelector):
+                substitute = _ALL_EVENTS if is_added else _UNUSED
+                listed.add(tags=selector.tags, types=selector.types, **substitute._asdict())
+            else:
+                listed.add(**selector._asdict())
         return request
 
 
@@ -356,7 +367,7 @@ class Feeds:
         )
 
     def join(
-        self, topic: EventTopic, allow_follower: bool, selectors: Collection[Selector]
+        self, topic: EventTopic, allow_follower: bool, selectors: Collection[AnySelector]
     ) -> Slot:
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
         key = topic.id, allow_follower

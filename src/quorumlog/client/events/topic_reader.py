@@ -21,8 +21,9 @@ from quorumlog.client.parts import ClientParts
 from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.lost_history import check_position, past_loss
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.queries import SearchCondition
 from quorumlog.log.key_index.search import Search, Searcher
-from quorumlog.log.key_index.selectors import Selector, selected
+from quorumlog.log.key_index.selectors import AnySelector, selected
 from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.runtime.tasks import as_future, gather
 from quorumlog.types import LOSS_JUMP, Start, VersionedRecord
@@ -69,7 +70,7 @@ class TopicReader:
         self,
         topic: EventTopic,
         pages: PullReader,
-        join: Callable[[Collection[Selector]], Slot],
+        join: Callable[[Collection[AnySelector]], Slot],
         start: int,
         losses: Sequence[range],
         seen: SeenOffsets,
@@ -83,7 +84,7 @@ class TopicReader:
         self._join = join
         self._seen = seen
         self._closed = closed
-        self._selectors: Collection[Selector] = ()
+        self._selectors: Collection[AnySelector] = ()
         self._has_end = False
         self._slot: Slot | None = None
         self._is_reading = self._is_released = False
@@ -96,14 +97,14 @@ class TopicReader:
         self.pages.wanted = wanted
         self._has_end = True
 
-    def _search_for(self, conditions: Sequence[Sequence[Selector]], end: int) -> None:
+    def _search_for(self, conditions: Sequence[SearchCondition], end: int) -> None:
         self.pages.searcher = Searcher(Search(conditions, end))
 
     def _end_at(self, offset: int) -> None:
         self._has_end = True
         self.end_offset = min(offset, self.end_offset)
 
-    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+    def wait_only_for(self, selectors: Collection[AnySelector]) -> None:
         self._selectors = selectors
 
     def rewind(self, offset: int) -> None:

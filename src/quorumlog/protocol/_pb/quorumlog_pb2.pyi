@@ -462,7 +462,7 @@ class FetchRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., max_bytes: _Optional[int] = ..., max_wait_ms: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., omit_batches: bool = ..., filter: _Optional[_Union[FetchFilter, _Mapping]] = ..., methods: _Optional[int] = ..., search: _Optional[_Union[FetchSearch, _Mapping]] = ..., skip_body_check: bool = ...) -> None: ...
 
 class FetchSearch(_message.Message):
-    __slots__ = ("conditions", "end_offset")
+    __slots__ = ("conditions", "end_offset", "items")
     class Condition(_message.Message):
         __slots__ = ("selectors",)
         SELECTORS_FIELD_NUMBER: _ClassVar[int]
@@ -470,9 +470,11 @@ class FetchSearch(_message.Message):
         def __init__(self, selectors: _Optional[_Iterable[_Union[Selector, _Mapping]]] = ...) -> None: ...
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
     conditions: _containers.RepeatedCompositeFieldContainer[FetchSearch.Condition]
     end_offset: int
-    def __init__(self, conditions: _Optional[_Iterable[_Union[FetchSearch.Condition, _Mapping]]] = ..., end_offset: _Optional[int] = ...) -> None: ...
+    items: _containers.RepeatedCompositeFieldContainer[KeyedQuery.Item]
+    def __init__(self, conditions: _Optional[_Iterable[_Union[FetchSearch.Condition, _Mapping]]] = ..., end_offset: _Optional[int] = ..., items: _Optional[_Iterable[_Union[KeyedQuery.Item, _Mapping]]] = ...) -> None: ...
 
 class FetchFilter(_message.Message):
     __slots__ = ("since_ms", "before_ms", "key", "contains")
@@ -558,14 +560,18 @@ class TailResponse(_message.Message):
     def __init__(self, deliveries: _Optional[_Iterable[_Union[TailResponse.Delivery, _Mapping]]] = ...) -> None: ...
 
 class Selector(_message.Message):
-    __slots__ = ("value", "is_prefix", "header")
+    __slots__ = ("value", "is_prefix", "header", "tags", "types")
     VALUE_FIELD_NUMBER: _ClassVar[int]
     IS_PREFIX_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    TYPES_FIELD_NUMBER: _ClassVar[int]
     value: bytes
     is_prefix: bool
     header: str
-    def __init__(self, value: _Optional[bytes] = ..., is_prefix: bool = ..., header: _Optional[str] = ...) -> None: ...
+    tags: _containers.RepeatedScalarFieldContainer[bytes]
+    types: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, value: _Optional[bytes] = ..., is_prefix: bool = ..., header: _Optional[str] = ..., tags: _Optional[_Iterable[bytes]] = ..., types: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ConsumeSelectedRequest(_message.Message):
     __slots__ = ("topic", "partition", "topic_id", "allow_follower", "offset", "add", "remove", "number")
