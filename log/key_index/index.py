@@ -143,6 +143,8 @@ class KeyIndex:
         self._deletions = 0
         """Increases before and after a deletion is written, and after a compaction."""
         self._is_deleting = False
+        self.deleted_through = 0
+        """No later batch has deleted an entry. It increases before the entries go."""
         self._damage: DamagedIndex | None = None
         """The next :meth:`advance` clears the store, and no query is answered until then."""
         self.missed_through = Index(0)
@@ -344,6 +346,7 @@ class KeyIndex:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._is_writing = True
             if changes.first_versions or changes.has_tombstone:
+                self.deleted_through = covered.last_index
                 self._is_deleting = True
                 self._deletions += 1
             try:

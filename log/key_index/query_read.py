@@ -4,8 +4,9 @@ It takes the steps of ``page_read.py`` twice. The first time, the index finds *c
 rarest condition of each item, and their records are read. The second time, the records are compared
 with the query, because a label is only a hash, and the index tells which of them are deleted.
 
-A deletion can reach the index during the read. A page that omits nothing is still exact, because
-deleted records never return. Otherwise it is read again, as of a later moment.
+A deletion can reach the index during the read. If it comes after the search, a page that omits
+nothing is still exact, because deleted records never return. Otherwise the page is read again, as
+of a later moment.
 """
 
 from collections.abc import Mapping, Sequence
@@ -79,6 +80,7 @@ class QueryReading(Reading):
         if self._is_short and len(self._candidates) > _SHORT_CANDIDATES:
             raise LongRead
         self._check_start()
+        self._check_candidates()
         return PageReader([Entry(NO_VERSION, Offset(each), False) for each in self._candidates])
 
     def finish(self, reader: PageReader) -> QueryPage | None:
@@ -183,6 +185,15 @@ class QueryReading(Reading):
     def _deleted_witness(self, witnesses: Mapping[bytes, int]) -> bytes | None:
         deleted = (key for key, offset in witnesses.items() if offset < self._oldest_offset(key))
         return next(deleted, None)
+
+    def _check_candidates(self) -> None:
+        """After a later deletion, the index may have dropped some, so that none seems omitted."""
+        if self._read.items and self._recent.index.deleted_through > self.committed.last_index:
+            # With as many candidates as so far, or frequent deletions would starve a long search.
+            count = self._count
+            self._begin()
+            self._count = count
+            raise StartMoved
 
     def _check_deleted_earlier(self, omitted: set[int]) -> None:
         index = self._recent.index
