@@ -40,6 +40,7 @@ from sim.faults import QUIET_LINK
 from sim.mutant import Edit, Mutant
 from sim.mutants_of_compaction import COMPACTION_MUTANTS
 from sim.mutants_of_coordination import COORDINATION_MUTANTS
+from sim.mutants_of_decisions import DECISION_MUTANTS
 from sim.mutants_of_groups import GROUP_MUTANTS
 from sim.mutants_of_journal import JOURNAL_MUTANTS
 from sim.mutants_of_kafka import KAFKA_MUTANTS
@@ -488,6 +489,7 @@ MUTANTS: Final = (
     *JOURNAL_MUTANTS,
     *PIPELINE_MUTANTS,
     *KEY_MUTANTS,
+    *DECISION_MUTANTS,
     *COMPACTION_MUTANTS,
     *COORDINATION_MUTANTS,
     *GROUP_MUTANTS,

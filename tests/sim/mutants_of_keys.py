@@ -58,7 +58,7 @@ def _ids_not_compared(check_record_ids: Any) -> Any:
 
 
 def _always_independent(shares_of: Any) -> Any:
-    def mutant(appends: Sequence[Any], prepared: PreparedBatch) -> Any:
+    def mutant(appends: Sequence[Any], prepared: PreparedBatch, checks: object) -> Any:
         """Appends to the same key share a batch, and one check of their conditions."""
         bounds = pairwise(accumulate((draft.record_count for draft, _ in appends), initial=0))
         return [(begin, prepared.versions[begin:end]) for begin, end in bounds]

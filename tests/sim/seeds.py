@@ -21,7 +21,7 @@ def has_restore(seed: int) -> bool:
     if seed < FIRST_SEED or rng_for(seed, "has restore").random() >= _SHARE:
         return False
     swarm = simulation.swarm_of(seed)
-    if swarm.balances or swarm.tiers:
+    if swarm.balances or swarm.tiers or swarm.deciders:
         return False
     return not (swarm.groups or swarm.coordination or swarm.kafka or swarm.real_transport)
 

@@ -31,6 +31,7 @@ from sim.churn import Churn
 from sim.compaction import COMPACTED_TOPIC, CompactedTopic, with_compaction
 from sim.coordination.workload import Coordination, with_coordination
 from sim.corruption_seeds import CORRUPTION_SEEDS, with_corruption
+from sim.decisions import DECISION_SEEDS, DECISION_TOPIC, Decisions, with_decisions
 from sim.disk import SimulatedCrash
 from sim.faults import QUIET_LINK, Nemesis
 from sim.groups.workload import GROUP_SEEDS, Groups, with_groups
@@ -143,6 +144,8 @@ def _workloads_of(seed: int) -> Swarm:
     swarm = with_real_transport(Swarm.drawn(seed))
     if seed in CORRUPTION_SEEDS:
         return with_corruption(swarm)
+    if seed in DECISION_SEEDS:
+        return with_decisions(swarm)
     if has_transactions(seed):
         return with_transactions(swarm)
     if has_workers(seed):
@@ -240,6 +243,13 @@ class Simulation:
             lambda: self.checker.history(self._group_of(0, KEYED_TOPIC)),
             self.trace,
         )
+        self.decisions = Decisions(
+            swarm,
+            self.loop,
+            self._world.fabric,
+            self.machines.servers,
+            lambda: self.checker.history(self._group_of(0, DECISION_TOPIC)),
+        )
         self.compacted = CompactedTopic(
             swarm,
             self.loop,
@@ -334,6 +344,7 @@ class Simulation:
                 *self.survey.names,
                 *self.holders.names,
                 *self.keyed.names,
+                *self.decisions.names,
                 *self.compacted.names,
                 *self.coordination.names,
                 *self.groups.names,
@@ -363,6 +374,7 @@ class Simulation:
                     self.coordination.seeded_request_ids(),
                     self.groups.seeded_modules(),
                     self.kafka.seeded_modules(),
+                    self.decisions.seeded_modules(),
                     self._network.installed(),
                 ):
                     self.loop.run_until_complete(self._phases())
@@ -370,6 +382,7 @@ class Simulation:
                 raise SimulationFailed(self.swarm, error, self.trace, self._state()) from error
             finally:
                 self.loop.dispose()
+        counts = self.coordination.counts() | self.groups.counts() | self.decisions.counts()
         return Result(
             seed=self.swarm.seed,
             digest=self.trace.digest,
@@ -381,7 +394,7 @@ class Simulation:
             records=self.workload.consumed,
             elections=sum(len(each.leaders) for each in self.checker.histories.values()),
             journal_writes=sum(node.journal_writes for node in self.nodes.values()),
-            coordination=self.coordination.counts() | self.groups.counts() | self.kafka.counts,
+            coordination=counts | self.kafka.counts,
         )
 
     async def _phases(self) -> None:
@@ -397,9 +410,9 @@ class Simulation:
         self.workers.join()
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
+        uploaded = (TOPIC, KEYED_TOPIC, DECISION_TOPIC, COMPACTED_TOPIC, self.kafka.TOPIC)
         for topic, config in self._topics():
-            is_uploaded = topic in (TOPIC, KEYED_TOPIC, COMPACTED_TOPIC, self.kafka.TOPIC)
-            tiering = self.tiering.settings if is_uploaded else {}
+            tiering = self.tiering.settings if topic in uploaded else {}
             await self.workload.create_topic(topic, **config, **tiering)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -415,6 +428,7 @@ class Simulation:
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
         topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
         topics |= self.coordination.topics | self.groups.topics | self.kafka.topics
+        topics |= self.decisions.topics
         return list((topics | self.operations.topics | self.tenant.topics).items())
 
     def _start_clients(self) -> None:
@@ -424,6 +438,7 @@ class Simulation:
         self.survey.start()
         self.holders.start()
         self.keyed.start()
+        self.decisions.start()
         self.compacted.start()
         self.coordination.start()
         self.groups.start()
@@ -461,6 +476,7 @@ class Simulation:
         await self.survey.finish()
         await self.holders.finish()
         await self.keyed.finish()
+        await self.decisions.finish()
         await self.compacted.finish()
         await self.coordination.finish()
         await self.groups.finish()
@@ -480,6 +496,7 @@ class Simulation:
         self.checker.check_metadata()
         self.checker.check_starts()
         self.keyed.check(self.nodes)
+        self.decisions.check()
         self.compacted.check(self.nodes, self.tiering)
         await self.coordination.check_replicas()
         self._check_all_read()

@@ -134,6 +134,10 @@ class Swarm:
     """Gossip reports failed nodes, although the cluster does not replace them."""
     keyed: int = 0
     """The number of clients that append to keys with expected versions."""
+    deciders: int = 0
+    """The number of clients whose decisions compete (:mod:`sim.decisions`)."""
+    decision_cleanup: str = ""
+    """What removes records of their topic: scavenge or retention. Empty: nothing."""
     cleanup: str = ""
     """The setting of a compacted topic (:mod:`sim.compaction`). Empty: there is none."""
     coordination: tuple[str, ...] = ()
