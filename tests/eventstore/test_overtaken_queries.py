@@ -47,7 +47,7 @@ def test_a_condition_fails_for_a_deletion_that_the_writer_has_forgotten(
         loaded = store.load(Query(tags=["x"], stream="s"))
         store.truncate("s", 1)
         if reopens:
-            list(store.streams())  # the index gets the truncation
+            list(store.list_streams())  # the index gets the truncation
             store.close()
             store = stack.enter_context(quorumlog.open_event_store(tmp_path))
         else:
