@@ -30,6 +30,7 @@ from bench.scenarios import measure_large_cluster, measure_stalls
 from bench.soak import measure_soak
 from bench.stores.aged import measure_aged_store
 from bench.stores.busy import measure_busy_store
+from bench.stores.decisions import measure_decisions
 from bench.stores.first_loads import measure_first_loads
 from bench.tenants import measure_tenants
 from bench.workers import measure_workers
@@ -85,6 +86,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
 
 PARTS: Final[dict[str, Measure]] = {
     **PUBLISHED,
+    "decisions": measure_decisions,
     "handlers": _table_of(measure_handlers),
     "failing_handlers": _table_of(measure_failing_handlers),
     "plain": _table_of(measure_plain),

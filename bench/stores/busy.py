@@ -94,9 +94,16 @@ def _rows(
         for callers, share in ((1, _ALONE_SHARE), (_CALLERS, _TOGETHER_SHARE))
     )
     return [
-        [system.name, _rate(one, alone[0]), _rate(many, together[0]), _cpu(one), _cpu(many)]
+        row_of(system.name, one, many, alone[0], together[0])
         for system, one, many in zip(systems, alone, together, strict=True)
     ]
+
+
+def row_of(
+    name: str, one: Sequence[Run], many: Sequence[Run], our_one: Sequence[Run], ours: Sequence[Run]
+) -> list[str]:
+    """The runs of a system with one caller and with many, and those that they are compared with."""
+    return [name, _rate(one, our_one), _rate(many, ours), _cpu(one), _cpu(many)]
 
 
 def _rate(runs: Sequence[Run], ours: Sequence[Run]) -> str:

@@ -41,12 +41,12 @@ from bench.stores.commands import (
 )
 from bench.stores.sqlite_table import SqliteTable
 from examples.local_cluster import LocalCluster
-from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore import AsyncEventStore, NewEvent
 
 _START_TIMEOUT_S: Final = 60.0
-_POSTGRESQL_CONNECTIONS: Final = 16
+POSTGRESQL_CONNECTIONS: Final = 16
 _POSTGRESQL_SETTINGS: Final = ("--shared_buffers=512MB", "--max_wal_size=4GB")
-_UMADB_THREADS: Final = 32
+_THREADS: Final = 32
 _UMADB_SETTINGS: Final = (
     "--page-cache-max-mb=512",
     "--read-method=mmap",
@@ -64,16 +64,26 @@ class System:
     lone_command: Command | None = None
 
 
-async def start_quorumlog(
-    stack: AsyncExitStack, directory: Path, streams: int, *, nodes: int = 1, executes: bool = False
-) -> System:
+async def open_quorumlog(
+    stack: AsyncExitStack, directory: Path, nodes: int
+) -> tuple[str, AsyncEventStore, list[int]]:
+    """The name of a new store, the store, and its servers. Without ``nodes``, it is bare."""
+    if not nodes:
+        opening = quorumlog.open_event_store_async(directory)
+        return "quorumlog, a bare store", await stack.enter_async_context(opening), []
     cluster = stack.enter_context(killed_at_the_end(LocalCluster(directory, nodes)))
     client = quorumlog.AsyncClient(*cluster.servers, request_timeout_s=60)
     store = (await stack.enter_async_context(client)).event_store("orders")
+    name = "quorumlog" if nodes == 1 else f"quorumlog, {nodes} nodes"
+    return name, store, [node.pid for node in cluster.nodes]
+
+
+async def start_quorumlog(
+    stack: AsyncExitStack, directory: Path, streams: int, *, nodes: int = 1, executes: bool = False
+) -> System:
+    name, store, pids = await open_quorumlog(stack, directory, nodes)
     for batch in history(streams):
         await store.append_batch(new_events(batch))
-    pids = [node.pid for node in cluster.nodes]
-    name = "quorumlog" if nodes == 1 else f"quorumlog, {nodes} nodes"
     if not executes:
         return System(name, partial(load_and_append, store), pids)
     totals = store.aggregates(int, lambda total, event: total + event.data["amount"], version=1)
@@ -125,18 +135,7 @@ async def start_postgresql(stack: AsyncExitStack, directory: Path, streams: int)
 
 
 async def start_umadb(stack: AsyncExitStack, directory: Path, streams: int) -> System:
-    try:
-        import umadb
-    except ImportError as error:
-        raise Missing("UmaDB is not installed: run `pip install --group bench`") from error
-    address, program = f"127.0.0.1:{free_port()}", str(Path(sys.executable).with_name("umadb"))
-    servers = stack.enter_context(Servers(directory))
-    servers.start(
-        "umadb", program, f"--listen={address}", f"--db-path={directory}", *_UMADB_SETTINGS
-    )
-    connect = partial(asyncio.to_thread, umadb.Client, f"http://{address}")
-    client = await _connected(servers, connect, umadb.TransportError)
-    threads = stack.enter_context(ThreadPoolExecutor(_UMADB_THREADS))
+    umadb, client = await run_umadb(stack, directory)
 
     def event(stream: str) -> Any:
         return umadb.Event(TYPE, json.dumps(event_data()).encode(), [stream], uuid4())
@@ -147,18 +146,55 @@ async def start_umadb(stack: AsyncExitStack, directory: Path, streams: int) -> S
         check_loaded(json.loads(each.event.data) for each in found)
         client.append([event(stream)], umadb.AppendCondition(query, head))
 
-    async def command(stream: str) -> None:
-        await asyncio.get_running_loop().run_in_executor(threads, blocking, stream)
-
-    async def without_thread(stream: str) -> None:
-        blocking(stream)
-
     for batch in history(streams):
         client.append([event(stream) for stream, _ in batch])
-    return System(f"UmaDB {version('umadb')}", command, server_pids(directory), without_thread)
+    return in_threads(stack, f"UmaDB {version('umadb')}", blocking, server_pids(directory))
 
 
-def _run_postgresql(stack: AsyncExitStack, directory: Path, port: int) -> tuple[Servers, Path]:
+def in_threads(
+    stack: AsyncExitStack, name: str, blocking: Callable[[str], None], pids: Sequence[int]
+) -> System:
+    """A system whose client blocks. A single caller needs no thread."""
+    threads = stack.enter_context(ThreadPoolExecutor(_THREADS))
+
+    async def command(key: str) -> None:
+        await asyncio.get_running_loop().run_in_executor(threads, blocking, key)
+
+    async def without_thread(key: str) -> None:
+        blocking(key)
+
+    return System(name, command, pids, without_thread)
+
+
+async def run_umadb(stack: AsyncExitStack, directory: Path) -> tuple[Any, Any]:
+    """The module ``umadb``, and a client of a new server."""
+    try:
+        import umadb
+    except ImportError as error:
+        raise Missing("UmaDB is not installed: run `pip install --group bench`") from error
+    address, program = f"127.0.0.1:{free_port()}", str(Path(sys.executable).with_name("umadb"))
+    servers = stack.enter_context(Servers(directory))
+    servers.start(
+        "umadb", program, f"--listen={address}", f"--db-path={directory}", *_UMADB_SETTINGS
+    )
+    connect = partial(asyncio.to_thread, umadb.Client, f"http://{address}")
+    return umadb, await _connected(servers, connect, umadb.TransportError)
+
+
+async def run_postgresql(stack: AsyncExitStack, directory: Path) -> tuple[int, Path]:
+    """The port of a new server that accepts connections, and the directory of its data."""
+    port = free_port()
+    servers, data = _launch_postgresql(stack, directory, port)
+    connect = partial(asyncpg.connect, _postgresql_address(port))
+    await (await _connected(servers, connect, OSError, asyncpg.CannotConnectNowError)).close()
+    return port, data
+
+
+def _postgresql_address(port: int) -> str:
+    return f"postgresql://bench@127.0.0.1:{port}/postgres"
+
+
+def _launch_postgresql(stack: AsyncExitStack, directory: Path, port: int) -> tuple[Servers, Path]:
     """A new server, and the directory of its data."""
     debian = Path("/usr/lib/postgresql").glob("*/bin/initdb")
     initdb = shutil.which("initdb") or max(map(str, debian), default=None)
@@ -173,7 +209,7 @@ def _run_postgresql(stack: AsyncExitStack, directory: Path, port: int) -> tuple[
         shutil.chown(data, "nobody")
         as_user = ["setpriv", "--reuid=nobody"]
     create = [*as_user, initdb, str(data), "-U", "bench", "-A", "trust", "--no-locale", "--no-sync"]
-    subprocess.check_output(create, cwd="/")
+    subprocess.check_output([*create, "--encoding=UTF8"], cwd="/")
     program = str(Path(initdb).with_name("postgres"))
     listening = ("-h", "127.0.0.1", "-p", str(port), "-k", "")
     servers = stack.enter_context(Servers(directory))
@@ -184,17 +220,14 @@ def _run_postgresql(stack: AsyncExitStack, directory: Path, port: int) -> tuple[
 
 async def _postgresql_pool(stack: AsyncExitStack, directory: Path) -> tuple[Any, list[int]]:
     """The connections to a new server, and its processes."""
-    port = free_port()
-    servers, data = _run_postgresql(stack, directory, port)
-    connect = partial(
-        asyncpg.create_pool,
-        f"postgresql://bench@127.0.0.1:{port}/postgres",
-        min_size=_POSTGRESQL_CONNECTIONS,
-        max_size=_POSTGRESQL_CONNECTIONS,
+    port, data = await run_postgresql(stack, directory)
+    pool = await asyncpg.create_pool(
+        _postgresql_address(port),
+        min_size=POSTGRESQL_CONNECTIONS,
+        max_size=POSTGRESQL_CONNECTIONS,
         max_inactive_connection_lifetime=0,
         reset=_keep_session,
     )
-    pool = await _connected(servers, connect, OSError, asyncpg.CannotConnectNowError)
     stack.callback(pool.terminate)
     return pool, server_pids(data)
 

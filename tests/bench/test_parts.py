@@ -54,6 +54,18 @@ def test_the_busy_store_reaches_the_readme_with_all_its_peers(tmp_path):
     assert systems == [*["quorumlog"] * 3, "PostgreSQL", "UmaDB", "SQLite"]
 
 
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_decisions_are_measured_with_all_peers_and_at_two_sizes(tmp_path):
+    pytest.importorskip("umadb")
+    if not find_postgresql():
+        pytest.skip("needs PostgreSQL")
+    text = PARTS["decisions"](tmp_path, Scale(repeats=2, factor=0.005)).text
+    systems = [row["decisions on 1,000 events"].split()[0].rstrip(",") for row in first_table(text)]
+    assert systems == [*["quorumlog"] * 5, "UmaDB", "`eventsourcing`"]
+    assert "| 1,000 events | 10,000 events |" in text
+
+
 def test_the_capacity_of_a_cluster_is_its_cores_divided_by_the_time_in_clear_text(tmp_path):
     runs = [[0.0013], [0.0026]]
     report = capacity.report_of(
