@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from eventsourcing.dcb.api import DCBEvent, DCBQuery, DCBQueryItem
 from eventsourcing.dcb.tests import DCBRecorderTestCase
 from eventsourcing.tests import persistence as cases
 from eventsourcing.tests import projection as projection_cases
@@ -51,6 +52,11 @@ class TestDCBRecorder(ClusterCase, DCBRecorderTestCase):
 
     def test_append_subscribe(self):
         self._test_append_subscribe(self.factory.dcb_recorder())
+
+    def test_a_limit_may_exceed_the_field_of_a_request(self):
+        recorder = self.factory.dcb_recorder()
+        recorder.append([DCBEvent("Paid", b"", ["a"])])
+        assert recorder.read(DCBQuery([DCBQueryItem(tags=["a"])]), limit=1 << 40).head == 1
 
 
 class TestProjection(ClusterCase, projection_cases.AggregateEventCountersProjectionTestCase):

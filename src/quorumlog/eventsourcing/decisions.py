@@ -45,7 +45,7 @@ from quorumlog.eventstore.models import TYPE
 from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.format.indexed import LIBRARY_KEY, LIBRARY_TAGS
 from quorumlog.log.key_index.key_reads import KeyReads
-from quorumlog.log.key_index.paging import KeyCursor
+from quorumlog.log.key_index.paging import MAX_PAGE_RECORDS, KeyCursor
 from quorumlog.log.key_index.queries import (
     Items,
     QueryCondition,
@@ -127,7 +127,8 @@ class QuorumlogDCBRecorder(DCBRecorder):
             newest = self._newest()
         if newest is None:
             return SimpleDCBReadResponse(iter(()))
-        events = self._read(_items_of(query), _position(after), newest, limit or 0)
+        page_records = min(limit or 0, MAX_PAGE_RECORDS)
+        events = self._read(_items_of(query), _position(after), newest, page_records)
         if limit is None:
             return SimpleDCBReadResponse(events, newest.version + 1)
         first = list(islice(events, limit))
