@@ -97,6 +97,7 @@ SOURCES = {
     "lock": held_lock,
     "entry": lambda world, text: world.client.table("table").put(text, text.encode()),
     "stream": lambda world, text: world.events.append(text, NewEvent(text, text)),
+    "tag": lambda world, text: world.tagged.append(None, NewEvent(0, "t", tags=[text])),
     "checkpoint": lambda world, text: world.client.commit_checkpoint("orders", text, {0: 0}),
     "rule": lambda world, text: world.client.permissions.add(Rule(text, "read", f"group:{text}")),
     "token": lambda world, text: world.client.permissions.create_token(
@@ -127,6 +128,7 @@ COMMANDS = [
     ("stream list events", "stream", "stream"),
     ("stream read events", "stream", "stream type data"),
     ("stream read -- events TEXT", "stream", "stream type data"),
+    ("stream read tagged", "tag", "tags"),
     ("lock -- TEXT", "lock", "value"),
     ("permissions list", "rule", "principal"),
     ("can-i read topic:orders --as TEXT", None, ""),
@@ -191,6 +193,7 @@ def world(tmp_path_factory):
         world.producer = cleanup.enter_context(client.producer("orders"))
         world.queue = cleanup.enter_context(client.queue("orders", group="work"))
         world.events = client.event_store("events")
+        world.tagged = client.event_store("tagged")
         world.texts = {name: asyncio.run(accepted_by(it, world)) for name, it in SOURCES.items()}
         assert [name for name, texts in world.texts.items() if len(texts) < 5] == []
         world.texts["instance"] = [text for text in world.texts["group"] if text != LONG]
@@ -243,6 +246,8 @@ def strings_in(document, field):
         return set()
     value = document.get(field)
     own = {value} if isinstance(value, str) else set(value) if isinstance(value, dict) else set()
+    if field == "tags":
+        own.update(value or ())
     return own | strings_in(list(document.values()), field)
 
 

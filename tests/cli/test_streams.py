@@ -94,6 +94,7 @@ def test_an_event_is_a_line_or_an_object(stream):
         **{"position": 0, "stream": "cart-1", "version": 0, "type": "opened", "data": {"n": 0}},
         **{"id": str(UUID(int=1)), "metadata": {"user": "ada"}, "codec": "json", "type_version": 1},
         **{"correlation_id": None, "causation_id": None, "subject": None, "is_encrypted": False},
+        "tags": [],
     }
 
 
@@ -114,6 +115,8 @@ def test_data_that_is_not_json_is_printed_too(stream):
         ("read shop gone", 1, "has no stream 'gone'"),
         ("list plain", 1, "cannot hold an event store"),
         ("read shop cart-1 --prefix c", 2, "not both"),
+        ("read shop --follow --reverse", 2, "not both"),
+        ("read typo --follow", 1, "does not exist"),
         ("read shop --from earliest", 2, "not a version or position, a time"),
         (f"read shop --from {10**19}", 2, "not a version or position, a time"),
     ],

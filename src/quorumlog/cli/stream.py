@@ -9,6 +9,7 @@ import base64
 import json
 import os
 import re
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime
@@ -18,7 +19,7 @@ from uuid import UUID
 import click
 
 from quorumlog.cli.connect import CliContext, pass_context, record_options, run_async, with_client
-from quorumlog.cli.output import local_time, print_json
+from quorumlog.cli.output import escaped_json, local_time, print_json
 from quorumlog.cli.positions import parse_event_time
 from quorumlog.client.reports.documents import Document, as_base64, text_or_base64
 from quorumlog.errors import QuorumlogError
@@ -73,6 +74,8 @@ def list_streams(
     async def work(source: "Source") -> None:
         printed = 0
         async for key in source.streams(os.fsencode(prefix)):
+            if not key:  # that of the events without a stream
+                continue
             if context.json:
                 print_json(text_or_base64("stream", key))
             else:
@@ -99,8 +102,16 @@ def list_streams(
 @click.option(
     "--type", "types", multiple=True, metavar="TYPE", help="Print only this type. Repeatable."
 )
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="TAG",
+    help="Print only events with this tag. If it is repeated, they must have all.",
+)
 @click.option("--correlation-id", metavar="ID", help="Print only events with this correlation id.")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Print at most N events.")
+@click.option("--follow", is_flag=True, help="Wait for new events instead of exiting.")
 @_keys_option
 @record_options
 @pass_context
@@ -112,39 +123,41 @@ def read(
     reverse: bool,
     prefix: str,
     types: tuple[str, ...],
+    tags: tuple[str, ...],
     correlation_id: str | None,
     count: int | None,
+    follow: bool,
     keys: str | None,
 ) -> None:
     """Print the events of STREAM, or of all streams.
 
-    A line has the position, append time, stream, version, type and data, separated by tabs. --json
-    prints one object per line, also with ids and metadata. Binary data is printed as Base64, and
-    encrypted data is omitted. The command exits with 1 if STREAM does not exist. A name with a
-    slash is a directory of `open_event_store`, which may be in use.
+    A line has the position, append time, stream, version, type, data and any tags, separated by
+    tabs. Without a stream, the stream and version are empty. --json prints one object per line,
+    also with ids and metadata. Binary data is printed as Base64, and encrypted data is omitted.
+    Without --follow, the command exits with 1 if STREAM does not exist. A name with a slash is a
+    directory of `open_event_store`, which may be in use.
     """
     if name is not None and prefix:
         raise click.UsageError("pass either STREAM or --prefix, not both")
-    wanted = {os.fsencode(each) for each in types}
-    wanted_id = None if correlation_id is None else os.fsencode(correlation_id)
+    if follow and reverse:
+        raise click.UsageError("pass either --follow or --reverse, not both")
 
     async def work(source: "Source") -> None:
-        from quorumlog.eventstore.models import CORRELATION_ID, TYPE
+        from quorumlog.cli.stream_sources import Selection, followed, stored
 
-        if name is None:
-            events = source.read_all(start, reverse, prefix, types, correlation_id)
+        chosen = Selection(name, prefix, types, tags, correlation_id)
+        if follow:
+            events = followed(source, chosen, start)
         else:
-            events = source.read(name, start, reverse)
+            events = stored(source, chosen, start, reverse)
         printed = 0
         async for event in events:
-            if wanted and event.record.headers.get(TYPE) not in wanted:
-                continue
-            if wanted_id is not None and event.record.headers.get(CORRELATION_ID) != wanted_id:
-                continue
             if context.json:
                 print_json(_document(event))
             else:
                 print(_line(event))
+            if follow:
+                sys.stdout.flush()
             printed += 1
             if printed == count:
                 break
@@ -181,14 +194,16 @@ def _line(event: "Event") -> str:
         data = "(encrypted)"
     else:
         data = _data_json(event) or f"base64:{base64.b64encode(record.value or b'').decode()}"
-    cells: tuple[str | bytes, ...] = (
+    cells: list[str | bytes] = [
         str(record.offset),
         local_time(record.timestamp_ms),
         record.key or b"",
-        str(record.version),
+        str(record.version) if record.key else "",
         record.headers.get(TYPE, b""),
         data,
-    )
+    ]
+    if event.tags:
+        cells.append(escaped_json(json.dumps(sorted(event.tags), ensure_ascii=False)))
     return "\t".join(map(escaped, cells))
 
 
@@ -209,6 +224,7 @@ def _document(event: "Event") -> Document:
         **text_or_base64("stream", record.key),
         "version": record.version,
         "type": headers.get(models.TYPE, ""),
+        "tags": sorted(event.tags),
         **data,
         "id": str(UUID(bytes=event_id)) if len(event_id) == 16 else event_id.hex(),
         "timestamp_ms": record.timestamp_ms,

@@ -1,19 +1,22 @@
 """The two kinds of event stores that ``quorumlog stream`` reads. Both leave events encrypted."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.client.events.topic_log import AsyncTopicLog
-from quorumlog.errors import InvalidArgument, NotFound
+from quorumlog.errors import InvalidArgument, NotFound, OffsetOutOfRange
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.models import CORRELATION_ID, TYPE, Event
+from quorumlog.eventstore.queries import Query
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.translation import events_of, is_event, stream_key, time_bound
 from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.indexed import tags_of
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.types import ABSENT, VersionedRecord
@@ -23,8 +26,73 @@ if TYPE_CHECKING:
     from quorumlog.embedded.following import LogFollower
 
 _READ_BYTES: Final = 256 * 1024
+_POLL_S: Final = 0.05
 
 _Start = int | datetime | None
+
+
+class Selection:
+    """The events that the arguments of ``stream read`` ask for. A source returns only those of the
+    stream or prefix, but may ignore the rest."""
+
+    def __init__(
+        self,
+        stream: str | None,
+        prefix: str,
+        types: Sequence[str],
+        tags: Sequence[str],
+        correlation_id: str | None,
+    ) -> None:
+        self.stream = stream
+        self.prefix = prefix
+        self._types = {os.fsencode(each) for each in types}
+        self._tags = {os.fsencode(each) for each in tags}
+        self._correlation_id = None if correlation_id is None else os.fsencode(correlation_id)
+        self.search: dict[str, Any] = {}
+        """The arguments with which a store skips other events."""
+        with suppress(InvalidArgument):  # other producers can store headers that a store refuses
+            EventFilter(EventTypes(), types or None, "", correlation_id)
+            by_index = {"query": Query(types, tags)} if tags else {"types": types or None}
+            self.search = {"correlation_id": correlation_id, **by_index}
+
+    def includes(self, event: Event) -> bool:
+        key, headers = event.record.key, event.record.headers
+        return (
+            (not self._types or headers.get(TYPE) in self._types)
+            and (not self._tags or self._tags.issubset(tags_of(key, headers)))
+            and self._correlation_id in (None, headers.get(CORRELATION_ID))
+        )
+
+
+async def stored(
+    source: "Source", chosen: Selection, start: _Start, reverse: bool
+) -> AsyncIterator[Event]:
+    """The events that exist now. Raises NotFound for a missing stream."""
+    if chosen.stream is None:
+        events = source.read_all(chosen, start, reverse)
+    else:
+        events = source.read(chosen.stream, start, reverse)
+    async for event in events:
+        if chosen.includes(event):
+            yield event
+
+
+async def followed(source: "Source", chosen: Selection, start: _Start) -> AsyncIterator[Event]:
+    """The result of :func:`stored`, and then new events. The stream need not exist yet."""
+    end = await source.end_position()
+    with suppress(NotFound):  # `follow` raises it again for a topic that is gone
+        async for event in stored(source, chosen, start, reverse=False):
+            if event.position < end:
+                yield event
+    async for event in source.follow(chosen, end):
+        if chosen.includes(event) and not _is_before(event, chosen, start):
+            yield event
+
+
+def _is_before(event: Event, chosen: Selection, start: _Start) -> bool:
+    if isinstance(start, datetime):
+        return event.record.timestamp_ms < time_bound(start, reverse=False)
+    return (event.position if chosen.stream is None else event.version) < (start or 0)
 
 
 class _StoreWithoutKeys(AsyncEventStore):
@@ -43,20 +111,19 @@ class TopicSource:
     def streams(self, prefix: bytes) -> AsyncIterator[bytes]:
         return self._log.list_keys(prefix)
 
-    def read_all(
-        self,
-        start: _Start,
-        reverse: bool,
-        prefix: str,
-        types: Sequence[str],
-        correlation_id: str | None,
-    ) -> AsyncIterator[Event]:
-        """The result may have other types and correlation ids too."""
-        read = partial(self._store.read_all, start, reverse=reverse, prefix=prefix)
-        try:
-            return read(types=types or None, correlation_id=correlation_id)
-        except InvalidArgument:
-            return read()  # other producers can store headers that an event store refuses
+    async def end_position(self) -> int:
+        return (await self._log._open_reader("latest")).offset
+
+    def read_all(self, chosen: Selection, start: _Start, reverse: bool) -> AsyncIterator[Event]:
+        return self._store.read_all(start, reverse=reverse, prefix=chosen.prefix, **chosen.search)
+
+    async def follow(self, chosen: Selection, position: int) -> AsyncIterator[Event]:
+        async with self._store.subscribe(
+            position, stream=chosen.stream, prefix=chosen.prefix, **chosen.search
+        ) as subscription:
+            async for item in subscription:
+                if isinstance(item, Event):
+                    yield item
 
     async def read(self, name: str, start: _Start, reverse: bool) -> AsyncIterator[Event]:
         if await self._store.version(name) is ABSENT:
@@ -88,20 +155,28 @@ class DirectorySource:
             if exists[key]:
                 yield key
 
+    async def end_position(self) -> int:
+        return self._end
+
+    async def follow(self, chosen: Selection, position: int) -> AsyncIterator[Event]:
+        while True:
+            await asyncio.sleep(_POLL_S)
+            self._end, self._first = self._follower.end_offset, self._follower.start_offset
+            if position < self._first:
+                raise OffsetOutOfRange(position, self._first, self._end)
+            async for event in self.read_all(chosen, position, reverse=False):
+                yield event
+            position = self._end
+
     async def read_all(
-        self,
-        start: _Start,
-        reverse: bool,
-        prefix: str,
-        types: Sequence[str],
-        correlation_id: str | None,
+        self, chosen: Selection, start: _Start, reverse: bool
     ) -> AsyncIterator[Event]:
-        """The result has all types and correlation ids, because only an index could skip them."""
+        """The result has all types, tags and correlation ids: only an index could skip them."""
         wanted = self._range(start, reverse)
-        chosen = EventFilter(self._types, None, prefix)
+        by_stream = EventFilter(self._types, None, chosen.prefix, stream=chosen.stream)
         first = min(wanted.stop, self._end) - 1 if reverse else max(wanted.start, self._first)
         async for batch in self._batches(first, reverse):
-            events = events_of(self._types, chosen.select(self._records(batch)))
+            events = events_of(self._types, by_stream.select(self._records(batch)))
             for event in reversed(events) if reverse else events:
                 if event.position in wanted:
                     yield event
