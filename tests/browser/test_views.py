@@ -143,9 +143,11 @@ def test_a_lock_appears_with_its_token_and_disappears(console, client):
 
 def test_the_stream_with_the_empty_key_can_be_opened(console, client):
     client.create_topic("nameless", config={"key_index": True})
-    client.append_keyed("nameless", [RecordData(b"an event", b"")])
+    tags = {"quorumlog-tags": b'["course:7"]'}
+    client.append_keyed("nameless", [RecordData(b"an event", b"", tags)])
     console.open("streams/nameless")
     console.link("empty").click()
     expect(console.rows("Events")).to_contain_text("an event")
+    expect(console.rows("Events")).to_contain_text("course:7")
     console.link("nameless").click()
     expect(console.rows("Streams")).to_have_count(1)

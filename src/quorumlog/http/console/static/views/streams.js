@@ -23,6 +23,14 @@ const EMPTY_KEY = "empty-key";
 /** @type {[string, string]} */
 const PARENT = ["Event streams", link(["streams"])];
 
+const TAGS_HEADER = "quorumlog-tags";
+/** @type {import("../lib/widgets.js").Column<StreamEvent>} */
+const TAGS = {
+  title: "Tags",
+  kind: "name",
+  cell: (event) => preview(event.headers.get(TAGS_HEADER) ?? null),
+};
+
 /** @type {View} */
 export function storesView(page) {
   const list = byName(page, {
@@ -110,7 +118,8 @@ function streamView(page, key) {
       const older = next_version !== null && page.link({ version: next_version });
       update(pager, (newest || older) && [pageLink("Older", older), pageLink("Newest", newest)]);
       if (!records.length) return empty("No events", "This stream is empty, or was deleted.");
-      return table("Events", columns, records, placeOf);
+      const hasTags = records.some(({ headers }) => headers.has(TAGS_HEADER));
+      return table("Events", hasTags ? [...columns, TAGS] : columns, records, placeOf);
     },
   );
   const title = key.length ? (utf8(key) ?? percentEncoded(key)) : "The empty key";
