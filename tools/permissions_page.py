@@ -89,6 +89,7 @@ _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "ForgetCheckpoint": {"": _CHECKPOINT},
     "CommitCheckpoint": {"": _CHECKPOINT},
     "JoinGroup": {"": {"join": _JOIN}, "of a queue": {"join": {**_JOIN, "queue": {}}}},
+    "AppendEvents": {"": {}, "with `unless`": {"unless": {}}},
     "AppendKeyed": _APPEND,
     "AppendKeyedStream": _APPEND,
     "AppendKeyedGroup": _APPENDS,

@@ -39,6 +39,7 @@ BULK_METHODS: Final = (
     "/quorumlog.v1.Records/Read",
     "/quorumlog.v1.EventService/AppendEvents",
     "/quorumlog.v1.EventService/ReadEvents",
+    "/quorumlog.v1.EventService/ReadQuery",
     "/quorumlog.v1.EventService/ReadStream",
     "/log.v1.Log/Produce",
     "/log.v1.Log/Consume",

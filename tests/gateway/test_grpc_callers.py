@@ -19,6 +19,7 @@ from support.waiting import until
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
 DATA = b'"%s"' % (b"x" * 10_000)
+ALL = {"items": [{}]}
 
 
 class Secured(NamedTuple):
@@ -49,9 +50,9 @@ async def secured(tmp_path_factory):
             yield Secured(nodes, operator, channel)
 
 
-def append(calls, topic="t"):
+def append(calls, topic="t", **fields):
     event = {"id": str(uuid4()), "type": "moved", "data": DATA}
-    return calls("AppendEvents", topic=topic, stream="a", events=[event])
+    return calls("AppendEvents", topic=topic, stream="a", events=[event], **fields)
 
 
 def audited(logs):
@@ -67,6 +68,7 @@ async def test_each_refusal_is_audited_with_its_caller(secured):
     attempts = {
         "AppendEvents": lambda: append(calls),
         "ReadStream": lambda: calls("ReadStream", topic="t", stream="a"),
+        "ReadQuery": lambda: calls("ReadQuery", topic="t", query=ALL),
         "ReadEvents": lambda: calls("ReadEvents", topic="t").read(),
         "GetCheckpoint": lambda: calls("GetCheckpoint", topic="t", name="g"),
         "CommitCheckpoint": lambda: calls("CommitCheckpoint", topic="t", name="g"),
@@ -105,6 +107,8 @@ async def test_the_quota_of_the_caller_counts_each_event_once(secured, monkeypat
     assert booked.pop("write_bytes_s") // len(DATA) == 1
     await calls("ReadStream", topic="t", stream="a", from_version=1)
     assert booked.pop("read_bytes_s") // len(DATA) == 1
+    await calls("ReadQuery", topic="t", query=ALL, position=1)
+    assert booked.pop("read_bytes_s") // len(DATA) == 1
     responses = calls("ReadEvents", topic="t", position=1)
     assert sum([len(each.events) async for each in responses]) == 1
     assert booked.pop("read_bytes_s") // len(DATA) == 1
@@ -113,3 +117,14 @@ async def test_the_quota_of_the_caller_counts_each_event_once(secured, monkeypat
         await joined.take(1)
         await joined.leave()
         assert booked.pop("read_bytes_s") // len(DATA) == 1
+
+
+async def test_a_condition_needs_the_permission_to_read(secured):
+    await secured.operator.create_topic("guarded", config={"key_index": True})
+    calls = await secured.calls_of("writer", ("write", "topic:guarded"))
+    await append(calls, "guarded")
+    with capture_logs() as logs:
+        assert await reason_of(append(calls, "guarded", unless=ALL)) == "PERMISSION_DENIED"
+    assert audited(logs) == [("AppendEvents", "writer", "PERMISSION_DENIED")]
+    await secured.operator.permissions.add(Rule("writer", "read", "topic:guarded"))
+    assert await reason_of(append(calls, "guarded", unless=ALL)) == "QUERY_CONFLICT"

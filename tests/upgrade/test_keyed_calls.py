@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import contextmanager
 from functools import partial
+from uuid import uuid4
 
 import grpc
 import pytest
@@ -14,6 +15,7 @@ from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb.plain_pb2 import ReadEventsRequest
 from quorumlog.protocol._pb.plain_pb2_grpc import EventServiceStub
 from support.overtaken_reads import check_all_reads
+from support.plain_calls import PlainCalls, reason_of
 from upgrade.release import (
     RELEASE_0_2,
     RELEASE_0_3,
@@ -136,6 +138,26 @@ async def test_a_filter_by_correlation_id_is_never_ignored_with_a_node_of_releas
             request = ReadEventsRequest(topic="events", correlation_id="7")
             with pytest.raises(grpc.aio.AioRpcError, match="field"):
                 await EventServiceStub(channel).ReadEvents(request).read()
+
+
+@pytest.mark.slow
+async def test_the_event_service_of_release_0_7_refuses_tags_and_queries(tmp_path):
+    listen = free_address()
+    event, query = {"id": str(uuid4()), "type": "t", "data": b"1"}, {"items": [{"tags": ["a"]}]}
+    with _running(tmp_path, listen, free_address(), RELEASE_0_7):
+        async with AsyncClient(listen) as client, open_channel(listen) as channel:
+            assert await client.event_store("events").version("a") is ABSENT
+            calls = partial(PlainCalls(channel), topic="events")
+            for fields in (
+                {"events": [event | {"tags": ["a"]}]},
+                {"unless": query},
+                {"use_event_streams": True},
+                {"expected_versions": {"b": 0}},
+            ):
+                append = calls("AppendEvents", **{"stream": "a", "events": [event], **fields})
+                assert await reason_of(append) == "NODE_TOO_OLD"
+            assert await reason_of(calls("ReadEvents", query=query).read()) == "NODE_TOO_OLD"
+            assert (await calls("ReadStream", stream="a")).version == -1
 
 
 @pytest.mark.slow

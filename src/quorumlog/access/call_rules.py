@@ -250,6 +250,12 @@ def _appends(request: Any) -> Iterator[Need]:
             yield READ, STORED, request.topic
 
 
+def _append_events(request: Any) -> Iterator[Need]:
+    yield from _as_client(WRITE, STORED, request.topic)
+    if request.HasField("unless"):
+        yield READ, STORED, request.topic
+
+
 def _checkpoint_move(topic: str, move: Any) -> Sequence[Need]:
     """If the move fails, the response shows the checkpoint."""
     return (WRITE, GROUP, move.name), (DESCRIBE, STORED, topic)
@@ -395,8 +401,9 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "JoinGroup": CallRule(_membership, waits=True, cost=costs.MEMBERSHIP),
     },
     "quorumlog.v1.EventService": {
-        "AppendEvents": _store(WRITE, cost=costs.CHARGED_AT_LEADER),
+        "AppendEvents": CallRule(_append_events, cost=costs.CHARGED_AT_LEADER),
         "ReadStream": _store(READ, cost=costs.PLAIN_READS),
+        "ReadQuery": _store(READ, cost=costs.PLAIN_READS),
         "ReadEvents": _store(READ, waits=True, cost=costs.PLAIN_READS),
     },
     "quorumlog.v1.Admin": {

@@ -6,8 +6,9 @@ from uuid import UUID
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore import models
-from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
-from quorumlog.eventstore.translation import add_options
+from quorumlog.eventstore.limits import MAX_TAGS, MAX_TYPE_BYTES, encoded_name
+from quorumlog.eventstore.translation import add_options, add_tags
+from quorumlog.log.format.indexed import tags_of
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.types import RECORD_ID, RecordData, VersionedRecord, given_time_ms
 
@@ -32,6 +33,8 @@ def record_of(key: bytes, event: pb.Event) -> RecordData:
         raise InvalidArgument("a node cannot encrypt an event for a subject: append it in Python")
     if event.type == models.STREAM_DELETED:
         raise InvalidArgument(f"the type {event.type} is reserved: choose another name")
+    if len(event.tags) > MAX_TAGS:
+        raise InvalidArgument(f"an event may have at most {MAX_TAGS} tags, not {len(event.tags)}")
     codec = event.codec or _JSON
     if codec == _JSON:
         try:
@@ -54,6 +57,8 @@ def record_of(key: bytes, event: pb.Event) -> RecordData:
     add_options(headers, options)
     if event.schema > 1:
         headers[models.SCHEMA] = b"%d" % event.schema
+    if event.tags:
+        add_tags(headers, event.tags[:])
     time_ms = event.event_time_ms if event.HasField("event_time_ms") else None
     return RecordData(event.data, key, headers, timestamp=time_ms)
 
@@ -73,6 +78,8 @@ def message_of(record: VersionedRecord) -> pb.Event:
         elif name.startswith(models.METADATA_PREFIX):
             text = value.decode(errors="replace")
             event.metadata[name.removeprefix(models.METADATA_PREFIX)] = text
+    if tags := tags_of(record.key, record.headers):
+        event.tags.extend([tag.decode(errors="replace") for tag in tags])
     if record.value is not None:
         event.data = record.value
     time_ms = given_time_ms(record)

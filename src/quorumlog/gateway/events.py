@@ -19,19 +19,27 @@ from quorumlog.errors import (
 )
 from quorumlog.eventstore.event_types import checked_types
 from quorumlog.eventstore.selection import EventFilter
-from quorumlog.eventstore.translation import conditions, conflict_of, is_event, stream_key
+from quorumlog.eventstore.translation import (
+    NO_STREAM,
+    conditions,
+    conflict_of,
+    is_event,
+    stream_key,
+)
 from quorumlog.gateway.event_messages import message_of, record_of
+from quorumlog.gateway.event_queries import condition_of, items_of, read_of, response_of
 from quorumlog.gateway.event_stream import MAX_EVENTS, EventStream
 from quorumlog.log.key_index.key_reads import AsyncKeyReads
 from quorumlog.log.key_index.paging import KeyCursor, Overtaken
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, parse_topic_id, text_of
 from quorumlog.runtime.scheduler import Work, defer_if_long
-from quorumlog.types import ABSENT, Start
+from quorumlog.types import ABSENT, ExpectedVersions, Start
 
 _MAX_TYPES: Final = 1000
+_MAX_EXPECTED_VERSIONS: Final = 1000
 _MAX_CHECKED_IDS: Final = 1000
-_NO_STREAM: Final = -1
+_ABSENT_VERSION: Final = -1
 
 
 class EventCalls:
@@ -49,21 +57,17 @@ class EventCalls:
             raise InvalidArgument(
                 f"a request must have 1 to {MAX_EVENTS} events, not {len(request.events)}"
             )
-        key = stream_key(request.stream)
-        version = request.expected_version if request.HasField("expected_version") else None
-        if version is not None and version < _NO_STREAM:
-            raise InvalidArgument(
-                f"expected_version must be 0 or more, or {_NO_STREAM} for a new stream, "
-                f"not {version}"
-            )
-        expected = conditions({request.stream: ABSENT if version == _NO_STREAM else version})
+        shared_key = _shared_key(request)
+        expected = _expected_versions(request)
+        unless = condition_of(request)
         records = []
         for event in request.events:
             await defer_if_long(Work.BULK_WRITE)
-            records.append(record_of(key, event))
-        log = await self._log(request.topic)
+            records.append(record_of(shared_key or _own_key(event), event))
+        cursor = request.after_read if request.HasField("after_read") else None
+        log = await self._log_of(request.topic, cursor)
         try:
-            receipt = await log._append_events(records, expected)
+            receipt = await log._append_events(records, expected, unless)
         except ConditionFailed as error:
             raise conflict_of(error) from None
         except RecordIdReused as error:
@@ -74,7 +78,10 @@ class EventCalls:
             raise
         position, versions, is_duplicate = receipt.appended
         return pb.AppendEventsResponse(
-            version=versions[-1], position=position, is_duplicate=is_duplicate
+            version=versions[-1],
+            position=position,
+            is_duplicate=is_duplicate,
+            versions=versions if request.use_event_streams else (),
         )
 
     async def read_stream(
@@ -110,10 +117,23 @@ class EventCalls:
                 # It was appended after the read, so the caller must not expect it unseen.
                 return pb.ReadStreamResponse(version=request.from_version - 1, has_more=True)
         if last is None or (last.value is None and not response.has_more):
-            response.version = _NO_STREAM
+            response.version = _ABSENT_VERSION
         else:
             response.version = last.version
         return response
+
+    async def read_query(
+        self, request: pb.ReadQueryRequest, caller: Caller
+    ) -> pb.ReadQueryResponse:
+        read = read_of(request)
+        cursor = request.cursor if request.HasField("cursor") else None
+        with holds.until_sent(self._memory, caller) as hold:
+            await hold.reserve(DEFAULT_FETCH_BYTES)
+            log = await self._log_of(request.topic, cursor)
+            response = await response_of(request, read, await log._read_query(read))
+            response.cursor.topic_id = parse_topic_id(await log._open())
+            hold.keep(response.ByteSize())
+            return response
 
     async def open_stream(self, request: pb.ReadEventsRequest) -> EventStream:
         if len(request.types) > _MAX_TYPES:
@@ -126,6 +146,7 @@ class EventCalls:
             request.prefix,
             request.correlation_id or None,
             request.stream or None,
+            items=items_of(request.query) if request.HasField("query") else None,
         )
         reader, topic_id = await self._open_reader(request)
         chosen.prepare_subscription(reader)
@@ -145,6 +166,15 @@ class EventCalls:
         self._checked_ids.add(await log._open())
         return log
 
+    async def _log_of(self, topic: str, cursor: pb.QueryCursor | None) -> AsyncTopicLog:
+        """As :meth:`_log`. Raises TopicRecreated if ``cursor`` is of another topic."""
+        log = await self._log(topic)
+        if cursor is not None:
+            topic_id = await log._open()
+            if cursor.topic_id != parse_topic_id(topic_id):
+                raise TopicRecreated(topic, text_of(TopicId(cursor.topic_id)), topic_id)
+        return log
+
     async def _open_reader(self, request: pb.ReadEventsRequest) -> tuple[TopicReader, TopicId]:
         start: Start = "latest" if request.latest else "earliest"
         if request.HasField("position"):
@@ -156,3 +186,49 @@ class EventCalls:
                 request.topic, text_of(TopicId(request.topic_id)), text_of(topic_id)
             )
         return await log._open_reader(start), topic_id
+
+
+def _shared_key(request: pb.AppendEventsRequest) -> bytes | None:
+    """The key of all events, or None if each has its own. Raises InvalidArgument."""
+    if request.use_event_streams:
+        if request.stream or request.HasField("expected_version"):
+            raise InvalidArgument(
+                "with use_event_streams, leave stream and expected_version unset: set the stream "
+                "of each event, and expected_versions"
+            )
+        return None
+    try:
+        return stream_key(request.stream)
+    except InvalidArgument as error:
+        if not request.stream:
+            error.args = (f"{error}: for events without a stream, set use_event_streams",)
+        raise
+
+
+def _own_key(event: pb.Event) -> bytes:
+    return stream_key(event.stream) if event.stream else NO_STREAM
+
+
+def _expected_versions(request: pb.AppendEventsRequest) -> ExpectedVersions:
+    """Raises InvalidArgument."""
+    if len(request.expected_versions) > _MAX_EXPECTED_VERSIONS:
+        raise InvalidArgument(
+            f"a request may have {_MAX_EXPECTED_VERSIONS} expected_versions, not "
+            f"{len(request.expected_versions)}"
+        )
+    versions = dict(sorted(request.expected_versions.items()))
+    if request.HasField("expected_version"):
+        if request.stream in versions:
+            raise InvalidArgument(
+                f"stream {request.stream!r} has an expected_version: omit it in expected_versions"
+            )
+        versions[request.stream] = request.expected_version
+    for version in versions.values():
+        if version < _ABSENT_VERSION:
+            raise InvalidArgument(
+                f"expected_version must be 0 or more, or {_ABSENT_VERSION} for a new stream, "
+                f"not {version}"
+            )
+    return conditions(
+        {name: ABSENT if each == _ABSENT_VERSION else each for name, each in versions.items()}
+    )

@@ -91,6 +91,10 @@ class GatewayServices:
         with self._sessions.use(await self._prepare(caller)) as session:
             return await session.events.read_stream(request, caller)
 
+    async def ReadQuery(self, request: pb.ReadQueryRequest, caller: Caller) -> pb.ReadQueryResponse:
+        with self._sessions.use(await self._prepare(caller)) as session:
+            return await session.events.read_query(request, caller)
+
     async def ReadEvents(
         self, request: pb.ReadEventsRequest, caller: Caller
     ) -> AsyncIterator["EncodedEvents"]:

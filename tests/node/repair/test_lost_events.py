@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -21,6 +22,7 @@ from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionR
 from quorumlog.protocol._pb import plain_pb2
 from support.http_calls import Api
 from support.kafka_readers import read_to_end
+from support.plain_calls import PlainCalls, reason_of
 from upgrade.release import RELEASE_0_4, RELEASE_0_5, environment_of
 
 pytestmark = pytest.mark.long
@@ -115,6 +117,29 @@ async def test_the_grpc_gateway_continues_after_a_loss_of_events_that_it_has_see
         await asyncio.to_thread(lose_all, tmp_path)
         async with quorumlog.Node(config):
             assert (await calls.append(creation())).version == 0
+
+
+async def test_a_grpc_decision_on_lost_events_appends_nothing(tmp_path):
+    query = {"items": [{"tags": ["a"]}]}
+
+    def append(**fields):
+        event = {"id": str(uuid4()), "type": "paid", "data": b"1", "tags": ["a"]}
+        return calls("AppendEvents", events=[event], use_event_streams=True, **fields)
+
+    config = quorumlog.NodeConfig(
+        data_dir=str(tmp_path / "data"), listen=free_address(), gossip=free_address()
+    )
+    async with quorumlog.Node(config), open_channel(config.listen) as channel:
+        calls = partial(PlainCalls(channel), topic="shop")
+        await append()
+        lost = (await calls("ReadQuery", query=query)).cursor
+    await asyncio.to_thread(lose_all, tmp_path)
+    async with quorumlog.Node(config), open_channel(config.listen) as channel:
+        calls = partial(PlainCalls(channel), topic="shop")
+        assert await reason_of(append(unless=query, after_read=lost)) == "HISTORY_LOST"
+        page = await calls("ReadQuery", query=query)
+        assert not page.events
+        await append(unless=query, after_read=page.cursor)
 
 
 def test_the_searches_for_subject_keys_skip_the_lost_positions(tmp_path, views):

@@ -91,6 +91,13 @@ FIELDS: Final[Mapping[str, Level]] = {
     "quorumlog.v1.AlterTopicRequest.expected": (0, 4),
     "quorumlog.permissions.v1.CreateTokenRequest.verifier": (0, 4),
     "quorumlog.v1.ReadEventsRequest.correlation_id": (0, 7),
+    "quorumlog.v1.Event.tags": (0, 8),
+    "quorumlog.v1.ReadEventsRequest.query": (0, 8),
+    "quorumlog.v1.AppendEventsRequest.use_event_streams": (0, 8),
+    "quorumlog.v1.AppendEventsRequest.expected_versions": (0, 8),
+    "quorumlog.v1.AppendEventsRequest.unless": (0, 8),
+    "quorumlog.v1.AppendEventsRequest.after_read": (0, 8),
+    "quorumlog.v1.AppendEventsRequest.after_position": (0, 8),
 }
 """The fields of ``CHECKED_SERVICES`` that a node must not ignore, and the release of each."""
 

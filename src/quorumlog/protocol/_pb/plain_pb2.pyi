@@ -248,7 +248,7 @@ class JoinGroupResponse(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ..., first_id: _Optional[int] = ..., attempts: _Optional[_Iterable[int]] = ..., assignment: _Optional[_Union[JoinGroupResponse.Assignment, _Mapping]] = ..., is_stopped: bool = ...) -> None: ...
 
 class Event(_message.Message):
-    __slots__ = ("id", "type", "data", "codec", "schema", "metadata", "correlation_id", "causation_id", "event_time_ms", "subject", "stream", "version", "position", "timestamp_ms")
+    __slots__ = ("id", "type", "data", "codec", "schema", "metadata", "correlation_id", "causation_id", "event_time_ms", "subject", "tags", "stream", "version", "position", "timestamp_ms")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -266,6 +266,7 @@ class Event(_message.Message):
     CAUSATION_ID_FIELD_NUMBER: _ClassVar[int]
     EVENT_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
@@ -280,33 +281,86 @@ class Event(_message.Message):
     causation_id: str
     event_time_ms: int
     subject: str
+    tags: _containers.RepeatedScalarFieldContainer[str]
     stream: str
     version: int
     position: int
     timestamp_ms: int
-    def __init__(self, id: _Optional[str] = ..., type: _Optional[str] = ..., data: _Optional[bytes] = ..., codec: _Optional[str] = ..., schema: _Optional[int] = ..., metadata: _Optional[_Mapping[str, str]] = ..., correlation_id: _Optional[str] = ..., causation_id: _Optional[str] = ..., event_time_ms: _Optional[int] = ..., subject: _Optional[str] = ..., stream: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., timestamp_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., type: _Optional[str] = ..., data: _Optional[bytes] = ..., codec: _Optional[str] = ..., schema: _Optional[int] = ..., metadata: _Optional[_Mapping[str, str]] = ..., correlation_id: _Optional[str] = ..., causation_id: _Optional[str] = ..., event_time_ms: _Optional[int] = ..., subject: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ..., version: _Optional[int] = ..., position: _Optional[int] = ..., timestamp_ms: _Optional[int] = ...) -> None: ...
+
+class EventQuery(_message.Message):
+    __slots__ = ("items",)
+    class Item(_message.Message):
+        __slots__ = ("types", "tags", "stream")
+        TYPES_FIELD_NUMBER: _ClassVar[int]
+        TAGS_FIELD_NUMBER: _ClassVar[int]
+        STREAM_FIELD_NUMBER: _ClassVar[int]
+        types: _containers.RepeatedScalarFieldContainer[str]
+        tags: _containers.RepeatedScalarFieldContainer[str]
+        stream: str
+        def __init__(self, types: _Optional[_Iterable[str]] = ..., tags: _Optional[_Iterable[str]] = ..., stream: _Optional[str] = ...) -> None: ...
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[EventQuery.Item]
+    def __init__(self, items: _Optional[_Iterable[_Union[EventQuery.Item, _Mapping]]] = ...) -> None: ...
+
+class QueryCursor(_message.Message):
+    __slots__ = ("position", "topic_id", "next_position", "event_count", "streams", "oldest_positions", "has_too_many_streams")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    NEXT_POSITION_FIELD_NUMBER: _ClassVar[int]
+    EVENT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    STREAMS_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    HAS_TOO_MANY_STREAMS_FIELD_NUMBER: _ClassVar[int]
+    position: int
+    topic_id: int
+    next_position: int
+    event_count: int
+    streams: _containers.RepeatedScalarFieldContainer[bytes]
+    oldest_positions: _containers.RepeatedScalarFieldContainer[int]
+    has_too_many_streams: bool
+    def __init__(self, position: _Optional[int] = ..., topic_id: _Optional[int] = ..., next_position: _Optional[int] = ..., event_count: _Optional[int] = ..., streams: _Optional[_Iterable[bytes]] = ..., oldest_positions: _Optional[_Iterable[int]] = ..., has_too_many_streams: bool = ...) -> None: ...
 
 class AppendEventsRequest(_message.Message):
-    __slots__ = ("topic", "stream", "events", "expected_version")
+    __slots__ = ("topic", "stream", "events", "expected_version", "use_event_streams", "expected_versions", "unless", "after_read", "after_position")
+    class ExpectedVersionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_VERSION_FIELD_NUMBER: _ClassVar[int]
+    USE_EVENT_STREAMS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    UNLESS_FIELD_NUMBER: _ClassVar[int]
+    AFTER_READ_FIELD_NUMBER: _ClassVar[int]
+    AFTER_POSITION_FIELD_NUMBER: _ClassVar[int]
     topic: str
     stream: str
     events: _containers.RepeatedCompositeFieldContainer[Event]
     expected_version: int
-    def __init__(self, topic: _Optional[str] = ..., stream: _Optional[str] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., expected_version: _Optional[int] = ...) -> None: ...
+    use_event_streams: bool
+    expected_versions: _containers.ScalarMap[str, int]
+    unless: EventQuery
+    after_read: QueryCursor
+    after_position: int
+    def __init__(self, topic: _Optional[str] = ..., stream: _Optional[str] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., expected_version: _Optional[int] = ..., use_event_streams: bool = ..., expected_versions: _Optional[_Mapping[str, int]] = ..., unless: _Optional[_Union[EventQuery, _Mapping]] = ..., after_read: _Optional[_Union[QueryCursor, _Mapping]] = ..., after_position: _Optional[int] = ...) -> None: ...
 
 class AppendEventsResponse(_message.Message):
-    __slots__ = ("version", "position", "is_duplicate")
+    __slots__ = ("version", "position", "is_duplicate", "versions")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     IS_DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
     version: int
     position: int
     is_duplicate: bool
-    def __init__(self, version: _Optional[int] = ..., position: _Optional[int] = ..., is_duplicate: bool = ...) -> None: ...
+    versions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, version: _Optional[int] = ..., position: _Optional[int] = ..., is_duplicate: bool = ..., versions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReadStreamRequest(_message.Message):
     __slots__ = ("topic", "stream", "from_version")
@@ -328,8 +382,34 @@ class ReadStreamResponse(_message.Message):
     has_more: bool
     def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., version: _Optional[int] = ..., has_more: bool = ...) -> None: ...
 
+class ReadQueryRequest(_message.Message):
+    __slots__ = ("topic", "query", "position", "reverse", "limit", "cursor")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    query: EventQuery
+    position: int
+    reverse: bool
+    limit: int
+    cursor: QueryCursor
+    def __init__(self, topic: _Optional[str] = ..., query: _Optional[_Union[EventQuery, _Mapping]] = ..., position: _Optional[int] = ..., reverse: bool = ..., limit: _Optional[int] = ..., cursor: _Optional[_Union[QueryCursor, _Mapping]] = ...) -> None: ...
+
+class ReadQueryResponse(_message.Message):
+    __slots__ = ("events", "cursor", "has_more")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    cursor: QueryCursor
+    has_more: bool
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[_Union[QueryCursor, _Mapping]] = ..., has_more: bool = ...) -> None: ...
+
 class ReadEventsRequest(_message.Message):
-    __slots__ = ("topic", "position", "latest", "follow", "topic_id", "stream", "prefix", "types", "correlation_id")
+    __slots__ = ("topic", "position", "latest", "follow", "topic_id", "stream", "prefix", "types", "correlation_id", "query")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
@@ -339,6 +419,7 @@ class ReadEventsRequest(_message.Message):
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     TYPES_FIELD_NUMBER: _ClassVar[int]
     CORRELATION_ID_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
     topic: str
     position: int
     latest: bool
@@ -348,7 +429,8 @@ class ReadEventsRequest(_message.Message):
     prefix: str
     types: _containers.RepeatedScalarFieldContainer[str]
     correlation_id: str
-    def __init__(self, topic: _Optional[str] = ..., position: _Optional[int] = ..., latest: bool = ..., follow: bool = ..., topic_id: _Optional[int] = ..., stream: _Optional[str] = ..., prefix: _Optional[str] = ..., types: _Optional[_Iterable[str]] = ..., correlation_id: _Optional[str] = ...) -> None: ...
+    query: EventQuery
+    def __init__(self, topic: _Optional[str] = ..., position: _Optional[int] = ..., latest: bool = ..., follow: bool = ..., topic_id: _Optional[int] = ..., stream: _Optional[str] = ..., prefix: _Optional[str] = ..., types: _Optional[_Iterable[str]] = ..., correlation_id: _Optional[str] = ..., query: _Optional[_Union[EventQuery, _Mapping]] = ...) -> None: ...
 
 class ReadEventsResponse(_message.Message):
     __slots__ = ("events", "next_position", "topic_id", "is_caught_up")
