@@ -202,7 +202,7 @@ accidents: setup ## Lose, empty or put back each kind of file, and follow the ad
 
 .PHONY: chaos
 chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind, PIPELINE_ROUNDS=100
-	CHAOS_SECONDS=$(SECONDS) PIPELINE_ROUNDS=$(or $(PIPELINE_ROUNDS),100) $(PYTEST) -q tests/cluster/test_pipeline.py tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
+	CHAOS_SECONDS=$(SECONDS) PIPELINE_ROUNDS=$(or $(PIPELINE_ROUNDS),100) $(PYTEST) -q tests/cluster/test_pipeline.py tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_decision_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
 
 .PHONY: sweeps
 sweeps: setup ## Interrupt each call of the client at all its points, not only at a sample. A part of it: SHARE=1/4

@@ -1,6 +1,6 @@
 """Competing decisions in a cluster of real processes, while its leaders fail.
 
-``CHAOS_SECONDS=120`` runs it for a longer time.
+``make chaos SECONDS=120`` runs it for a longer time.
 """
 
 import asyncio
