@@ -44,8 +44,14 @@ from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.page_read import IdRead, PageRead, Reading, StartMoved, present_keys
 from quorumlog.log.key_index.paging import KeyRead, RecordPage
-from quorumlog.log.key_index.queries import QueryCondition, QueryPage, QueryRead, SearchCondition
-from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
+from quorumlog.log.key_index.queries import (
+    QueryCondition,
+    QueryPage,
+    QueryRead,
+    ReadNeeded,
+    SearchCondition,
+)
+from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.log.key_index.query_read import QueryReading
 from quorumlog.log.key_index.recent import Committed, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore

@@ -14,7 +14,8 @@ from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.key_index.appends import KnownRecordId, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.joining import Append, EarlierRecords, joined
-from quorumlog.log.key_index.query_check import QueryCheck, ReadNeeded
+from quorumlog.log.key_index.queries import ReadNeeded
+from quorumlog.log.key_index.query_check import QueryCheck
 from quorumlog.partition.key_lookups import (
     KeyLookups,
     LookupNeeded,
