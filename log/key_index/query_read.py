@@ -113,12 +113,15 @@ class QueryReading(Reading):
         return found.searched, found.offsets
 
     def _scanned(self, found: Found, count: int) -> tuple[range, Sequence[int]]:
-        """Where the index cannot tell, each offset is a candidate."""
+        """Where the index cannot tell, each offset is a candidate. The search never ends within a
+        loss, because a read that begins there is taken for that of a lost position."""
         offsets, reverse = found.searched, self._read.reverse
         first = offsets[-1] if reverse else offsets[0]
         for loss in self._losses:
             if first in loss:
                 return range(max(offsets.start, loss.start), min(offsets.stop, loss.stop)), ()
+            if not reverse and loss.start in offsets:
+                offsets = range(offsets.start, loss.start)
         return (offsets[-count:], offsets[::-1][:count]) if reverse else (offsets[:count],) * 2
 
     def _through(self, offset: int) -> range:

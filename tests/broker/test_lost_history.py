@@ -17,13 +17,14 @@ from quorumlog import (
     ComparisonFailed,
     HistoryLost,
     LockLost,
+    QueryConflict,
     RevisionCompacted,
     StaleFencingToken,
     TopicConfig,
     UnreviewedLoss,
 )
 from quorumlog.client.consuming import pull_reader
-from quorumlog.eventstore import Event, NewEvent
+from quorumlog.eventstore import Event, NewEvent, Query
 from quorumlog.protocol.names import GROUP_TABLE
 from sim.restore.over_the_network import SimBucket
 from support.cluster_backups import Site
@@ -244,6 +245,46 @@ def test_a_store_that_has_seen_a_lost_version_stops_until_it_is_opened_again(way
         reopened = client.event_store("shop")
         assert (await reopened.aggregates(int, add).load("a")).state == 3
         await pay(reopened, expected=(await reopened.load("a")).version)
+
+    run(scenario)
+
+
+def test_a_condition_in_lost_history_fails_and_decisions_continue():
+    async def scenario(cluster, client):
+        store, paid = await doomed_store(client), Query(["paid"])
+        earlier = await store.load(paid)
+        async with losing(cluster):
+            await store.append(None, NewEvent(2, "paid"))
+            lost = await store.load(paid)
+        other = client.event_store("shop")
+        assert len(await other.load(paid)) == 1
+        for condition in ({"unless": lost}, {"unless": paid, "after": lost.position}):
+            with pytest.raises(HistoryLost):
+                await other.append(None, NewEvent(0, "refused"), **condition)
+        reads = [anext(other.read(paid, lost.position + 1)) for _ in range(4)]  # share a call
+        for result in await asyncio.gather(*reads, return_exceptions=True):
+            assert isinstance(result, HistoryLost)
+        with pytest.raises(HistoryLost):
+            await store.load(paid)
+        totals = paid.fold(int, add)
+        await other.decide(totals, lambda total: NewEvent(total + 10, "paid"), max_attempts=1)
+        assert [each.data for each in await other.load(paid)] == [1, 11]
+        with pytest.raises(QueryConflict):
+            await other.append(None, NewEvent(0, "refused"), unless=earlier)
+
+    run(scenario)
+
+
+def test_a_query_that_scans_crosses_a_loss():
+    async def scenario(cluster, client):
+        store = await doomed_store(client)
+        async with losing(cluster):
+            await store.append("a", NewEvent(2, "paid"))
+        store = client.event_store("shop")
+        await store.append(None, NewEvent(3, "paid"), unless=Query(), after=0)
+        assert [each.data for each in await store.load(Query())] == [1, 3]
+        assert [each.data async for each in store.read(Query())] == [1, 3]
+        assert [each.data async for each in store.read(Query(), reverse=True)] == [3, 1]
 
     run(scenario)
 

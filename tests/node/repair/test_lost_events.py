@@ -15,7 +15,7 @@ import pytest
 import quorumlog
 from cli.runner import invoke
 from examples.local_cluster import free_address
-from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore import NewEvent, Query
 from quorumlog.gateway.events import EventCalls
 from quorumlog.net.channels import open_channel
 from quorumlog.projections import AsyncProjectionRunner, Projection, ProjectionRunner
@@ -140,6 +140,15 @@ async def test_a_grpc_decision_on_lost_events_appends_nothing(tmp_path):
         page = await calls("ReadQuery", query=query)
         assert not page.events
         await append(unless=query, after_read=page.cursor)
+
+
+def test_a_condition_at_a_lost_position_fails_and_a_new_load_works(tmp_path, views):
+    with connect(tmp_path) as client:
+        store = client.event_store("shop")
+        with pytest.raises(quorumlog.HistoryLost):
+            store.append("a", NewEvent(0, "refused"), unless=Query(), after=0)
+        store.append("a", NewEvent(1, "paid"), unless=store.load(Query()))
+        assert [each.data for each in store.load(Query())] == [1]
 
 
 def test_the_searches_for_subject_keys_skip_the_lost_positions(tmp_path, views):
