@@ -715,11 +715,13 @@ class KeyIndex:
     def _count(self, selector: Selector, start_offset: int) -> float:
         if not selector.header:
             return self._store.count_key(selector.value, start_offset)
-        label = self._label_of(selector)
-        return inf if label is None else self._store.count_label(label, start_offset)
+        store = self._store
+        label = self._label_of(selector, store)
+        return inf if label is None else store.count_label(label, start_offset)
 
-    def _label_of(self, selector: Selector) -> bytes | None:
-        if selector.header == TAGS and self._store.unchecked():
+    def _label_of(self, selector: Selector, store: KeyStore) -> bytes | None:
+        """Only for ``store``, because a conversion can replace it by one with unchecked batches."""
+        if selector.header == TAGS and store.unchecked():
             self._has_met_tags = True
             return None
         return label_of(selector.header, None if selector.is_prefix else selector.value)
@@ -728,10 +730,11 @@ class KeyIndex:
         if not selector.header:
             search = self._store.with_prefix if selector.is_prefix else self._store.with_key
             return search(selector.value, offsets, limit, reverse=reverse)
-        label = self._label_of(selector)
+        store = self._store
+        label = self._label_of(selector, store)
         if label is None:
             return Found(offsets, None)
-        return self._store.with_label(label, offsets, limit, reverse=reverse)
+        return store.with_label(label, offsets, limit, reverse=reverse)
 
     def stop(self) -> None:
         """Let ``advance`` return soon. Building the index of a large log takes minutes."""

@@ -3,12 +3,14 @@
 import logging
 from contextlib import closing
 from functools import partial
+from threading import current_thread, main_thread
 
 import pytest
 
 import quorumlog
 from quorumlog import Compaction, DiskFull
 from quorumlog.embedded import keyed, opening
+from quorumlog.eventstore import EventStore, NewEvent, Query
 from quorumlog.log.key_index import index as index_module
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
@@ -63,6 +65,37 @@ def test_it_continues_after_a_restart_and_takes_the_writes_in_between(open_log, 
             assert convert(log, 25) == has_ended
             assert versions(log) == [*range(count)]
     assert not list(tmp_path.glob("keys.sqlite*"))
+
+
+@pytest.mark.parametrize("query", [Query(tags=["x"]), Query(tags=["x"], stream="s")], ids=repr)
+def test_a_search_for_a_tag_is_complete_although_it_ends_meanwhile(
+    query, open_log, open_old, monkeypatch
+):
+    """Release 0.7 has begun the conversion, so the new store lacks the labels of tags."""
+
+    def write_without_labels(self, changes, covered):
+        changes.labels.clear()
+        write(self, changes, covered)
+        self._unchecked = range(1, covered.last_index + 1)
+
+    def convert_after_the_question(self):
+        if current_thread() is main_thread():
+            assert convert(log)
+        return range(0)
+
+    write = RunKeyStore.write
+    monkeypatch.setattr(RunKeyStore, "write", write_without_labels)
+    monkeypatch.setattr(index_module.KeyIndex, "needs_maintenance", lambda *_: False)
+    with open_old() as log:
+        EventStore(log).append("s", NewEvent(0, "a", tags=["x"]))
+        versions(log)
+    with open_log() as log:
+        index, items = log._keyed._index, query._items_for(EventStore(log)._types)
+        monkeypatch.setattr(SqliteKeyStore, "unchecked", convert_after_the_question)
+        assert index.successor is not None
+        found = index.search(index.rarest(items, 0), range(1), 1, reverse=False)
+        assert index.successor is None
+        assert found.offsets in (None, [0])
 
 
 @pytest.mark.parametrize("by_old_release", [False, True])
