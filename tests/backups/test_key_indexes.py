@@ -2,6 +2,7 @@
 
 import shutil
 from datetime import date
+from functools import partial
 from threading import Event
 
 import pytest
@@ -13,7 +14,7 @@ from quorumlog.cli.main import run
 from quorumlog.client.routing import leader_calls
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import DiskFull
-from quorumlog.eventstore import NewEvent
+from quorumlog.eventstore import NewEvent, Query
 from quorumlog.log.key_index import recent
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.runs.store import RunKeyStore
@@ -32,7 +33,8 @@ def connect(path, mode="rwc", **options):
 
 def fill(store):
     for _ in range(EVENTS // 10):
-        store.append_batch([(f"order-{number}", NewEvent({}, "paid")) for number in range(10)])
+        events = [NewEvent({}, "paid", tags=[f"shelf:{number}"]) for number in range(10)]
+        store.append_batch([(f"order-{number}", event) for number, event in enumerate(events)])
 
 
 @pytest.fixture
@@ -63,6 +65,23 @@ def by_import(data, copy):
         fill(store)
     quorumlog.backup(data.with_name("log"), data.with_name("backup"))
     quorumlog.import_logs({"shop": data.with_name("backup")}, copy)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("make_copy", [by_client, by_node_backup, by_cluster_backup, by_import])
+def test_a_copy_answers_queries_and_refuses_a_position_after_its_backup(data, make_copy):
+    copy, query = data.with_name("copy"), Query(tags=["shelf:3"])
+    make_copy(data, copy)
+    with connect(copy, "ro") as client:
+        loaded = client.event_store("shop").load(query)
+    assert [each.position for each in loaded] == [3, 13, 23]
+    with connect(copy) as client:
+        append = partial(client.event_store("shop").append, None, NewEvent({}, "paid"))
+        for after, cause in ((None, "appended"), (EVENTS, "unreached")):
+            with pytest.raises(quorumlog.QueryConflict) as raised:
+                append(unless=query, after=after)
+            assert raised.value.cause == cause
+        append(unless=loaded)
 
 
 @pytest.mark.parametrize("make_copy", [by_client, by_node_backup, by_cluster_backup, by_import])

@@ -75,7 +75,7 @@ def test_indexed_reads_equal_a_scan_after_damage_that_only_a_checksum_shows(tmp_
 @pytest.mark.parametrize("kind", LIVES)
 def test_indexed_reads_equal_a_scan_through_a_long_life(kind, seed, tmp_path):
     repeats = 2 if kind == "bare" else 1
-    live(kind, tmp_path, seed, [*LIVES[kind].STEPS, "convert"] * repeats)
+    live(kind, tmp_path, seed, [*LIVES[kind].STEPS, "convert", "downgrade"] * repeats)
 
 
 def test_an_index_of_another_history_is_not_used_where_compaction_has_left_a_gap(tmp_path):

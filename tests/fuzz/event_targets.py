@@ -1,5 +1,6 @@
-"""The data of stored events, which an older program may have written."""
+"""The data of stored events, which an older program may have written; tags; queries."""
 
+import json
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -7,12 +8,18 @@ from typing import Final, Literal
 from uuid import UUID
 from zlib import crc32
 
+from google.protobuf.message import DecodeError
+
 from fuzz.target import Target, expect
-from quorumlog.errors import ProtocolError, UndecodableEvent
+from quorumlog.errors import InvalidArgument, ProtocolError, UndecodableEvent
 from quorumlog.eventstore import EventTypes
 from quorumlog.eventstore.aggregates.snapshots import Anchor, FrozenState, Snapshot, SnapshotCodec
 from quorumlog.eventstore.durations import duration_text, parse_duration
 from quorumlog.eventstore.subjects import Subjects
+from quorumlog.eventstore.tags import tags_header
+from quorumlog.log.format.indexed import tags_in
+from quorumlog.log.key_index.queries import QueryCondition, QueryItem
+from quorumlog.protocol._pb.quorumlog_pb2 import KeyedQuery
 from quorumlog.read_back import Misfit
 
 
@@ -101,10 +108,47 @@ def _snapshot_target() -> Target:
     )
 
 
+_TAGS: Final = (["a"], ["course:1", "é", "x,y"], ['","', "\\", "\n"])
+
+
+def _check_tags(data: bytes) -> None:
+    tags = tags_in(data)
+    try:
+        parsed = json.loads(data.decode())
+    except (ValueError, RecursionError) as error:
+        raise ProtocolError("the header is no JSON") from error
+    is_valid = isinstance(parsed, list) and all(isinstance(each, str) for each in parsed)
+    expected = [each.encode(errors="surrogatepass") for each in parsed] if is_valid else []
+    expect(tags == expected, "the tags are those of the JSON array")
+
+
+def _encoded_query(condition: QueryCondition) -> bytes:
+    message = KeyedQuery()
+    condition.add_to(message)
+    return message.SerializeToString()
+
+
+def _check_query(data: bytes) -> None:
+    try:
+        condition = QueryCondition.of(KeyedQuery.FromString(data))
+    except DecodeError as error:
+        raise ProtocolError("the message is no query") from error
+    again = QueryCondition.of(KeyedQuery.FromString(_encoded_query(condition)))
+    expect(again == condition, "a query comes back")
+
+
+def _queries() -> list[bytes]:
+    items = [QueryItem(frozenset([b"a", b"b"]), frozenset([b"x"])), QueryItem(key=b"")]
+    conditions = QueryCondition(items), QueryCondition([QueryItem()], 2**62, {b"s": 7, b"t": 0})
+    return [*map(_encoded_query, conditions)]
+
+
 EVENT_TARGETS: Final = (
     _target("json"),
     _target("msgpack"),
     _union_target(),
     Target("durations", _check_duration, (ProtocolError,), lambda: _DURATIONS),
     _snapshot_target(),
+    Target("tags", _check_tags, (ProtocolError,), lambda: [*map(tags_header, _TAGS)]),
+    Target("queries", _check_query, (ProtocolError, InvalidArgument), _queries),
 )

@@ -120,6 +120,6 @@ DECISION_MUTANTS: Final = (
         "witnesses of a load not checked",
         QueryLoad,
         "take",
-        Edit("page.deleted_key is not None or ", ""),
+        Edit("if page.deleted_key is not None:", "if False:"),
     ),
 )

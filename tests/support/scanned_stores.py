@@ -2,7 +2,7 @@
 
 Scavenging depends on the index, so the scan itself is compared with the acknowledged writes. They
 are kept in a journal, with which another process continues after a kill. This module also runs with
-release 0.6.
+releases 0.6 and 0.7, which then store tags as their nodes would for a newer client.
 """
 
 import json
@@ -10,21 +10,24 @@ import os
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import cache, reduce
 from inspect import signature
 from itertools import islice, takewhile
+from operator import or_
 from typing import NamedTuple
 from uuid import UUID
 
 import pytest
 
 import quorumlog
-from quorumlog import ABSENT, PRESENT, RecordIdReused, WrongExpectedVersion
-from quorumlog.eventstore import STREAM_DELETED, Event, EventStore, NewEvent
+from quorumlog import ABSENT, PRESENT, RecordIdReused, WrongExpectedVersion, eventstore
+from quorumlog.eventstore import STREAM_DELETED, Event, EventStore, NewEvent, translation
 from support.waiting import wait_for
 
 TOPIC = "events"
 WAIT_S = 90
 DAY_MS = 86_400_000
+HAS_QUERIES = hasattr(eventstore, "Query")
 
 # Rare values are searched for, and common ones scanned. Some begin alike, also for a long time.
 _LONG = "long" * 50
@@ -36,6 +39,8 @@ _STREAMS = {
 _PREFIXES = ["a", "a\0", "b", "o", "order-1", "order-29", "é", "\U0010ffff", _LONG, "new", "none"]
 _TYPES = {"paid": 100, "shipped": 20, "pai": 1, "refunded": 2, _LONG + "1": 1, _LONG + "2": 1}
 _CORRELATIONS = {None: 60, "import": 30, "paid": 1, "r1": 1, "r10": 1, _LONG: 1, _LONG + "1": 1}
+_TAGS = {"most": 240, "half": 128, 'a"b': 30, "paid": 8, "é": 3, _LONG: 1}
+"""How many of 256 events have each."""
 
 
 class Row(NamedTuple):
@@ -46,6 +51,26 @@ class Row(NamedTuple):
     id: str
     correlation_id: str | None
     data: str | None
+
+
+@cache
+def tags_for(event_id):
+    """The tags follow from the id, so the journal needs none."""
+    draws = zip(_TAGS.items(), bytes.fromhex(event_id), strict=False)
+    return sorted(tag for (tag, share), drawn in draws if drawn < share)
+
+
+def store_tags_without_knowing_them():
+    """For a process of an earlier release."""
+    add_options = translation.add_options
+
+    def add_with_tags(headers, event):
+        add_options(headers, event)
+        if tags := tags_for(event.id.hex):
+            text = json.dumps(tags, ensure_ascii=False, separators=(",", ":"))
+            headers["quorumlog-tags"] = text.encode()
+
+    translation.add_options = add_with_tags
 
 
 def rows_of(events):
@@ -87,6 +112,7 @@ class History:
         self._journal = journal
         self.rows = []
         self.is_scavenged = False
+        self.start = 0
         self.truncating = None
         """The arguments of a truncation whose outcome is unknown."""
         self._first_positions = defaultdict(int)
@@ -119,6 +145,7 @@ class History:
                     self._first_positions[stream] = first.position
             case ["trimmed", start]:
                 self.rows = [row for row in self.rows if row.position >= start]
+                self.start = start
             case ["lost", start, end]:
                 self.rows = [row for row in self.rows if not start <= row.position < end]
             case ["scavenged"]:
@@ -166,6 +193,8 @@ class ScannedStore:
         rng, versions, rows = self._rng, self.history.next_versions(), []
         for _ in range(count or rng.choice([1, 1, 2, 5, 20, 150])):
             stream = self._any(_STREAMS) if rng.random() < 0.98 else f"new-{rng.getrandbits(32)}"
+            if HAS_QUERIES and rows and rng.random() < 0.1:
+                stream = ""
             labels = self._any(_TYPES), rng.randbytes(16).hex(), self._any(_CORRELATIONS)
             data = rng.randbytes(4).hex() * rng.choice([1, 10, 40])
             rows.append(Row(0, stream, versions[stream], *labels, data))
@@ -174,7 +203,11 @@ class ScannedStore:
         for stream in rng.sample([rows[0].stream, self._any(_STREAMS)], rng.randrange(3)):
             events = self.history.events_of(stream)
             expected[stream] = rng.choice([events[-1].version, PRESENT]) if events else ABSENT
-        appended = self.store.append_batch(map(_new_event, rows), expected=expected)
+        options = {"expected": expected}
+        if HAS_QUERIES and rng.random() < 0.2:
+            query = eventstore.Query(tags=[rng.choice(list(_TAGS)[2:])])
+            options["unless"] = self.store.load(query)
+        appended = self.store.append_batch(map(_new_event, rows), **options)
         assert not appended.is_duplicate
         assert list(appended.versions) == [row.version for row in rows]
         placed = [row._replace(position=at) for at, row in enumerate(rows, appended.position)]
@@ -221,7 +254,8 @@ class ScannedStore:
 
     def scavenge(self):
         """Delete the stream of the oldest event, and wait until that has left the log."""
-        owner, oldest = self._owner, next(filter(self.history.is_live, self.history.rows))
+        owner, history = self._owner, self.history
+        oldest = next(row for row in history.rows if row.stream and history.is_live(row))
         self.delete(oldest.stream)
         for _ in range(4):
             self.append(150)  # seals the segment, also with compression
@@ -254,7 +288,8 @@ class ScannedStore:
         scan = rows_of(self.store.read_all())
         self._compare(scan, self.history.rows, "the scan")
         rng, live = self._rng, list(filter(self.history.is_live, scan))
-        streams = sorted({*_STREAMS, *(row.stream for row in scan)})
+        streams = sorted({*_STREAMS, *(row.stream for row in scan)} - {""})
+        with_streams = [row for row in live if row.stream]
         selections = [self._any_selection() for _ in range(8)]
         if everything:
             selections += [{"types": [name]} for name in _TYPES]
@@ -264,7 +299,8 @@ class ScannedStore:
             *((self._check_stream, live, stream) for stream in streams),
             *((self._check_list, live, prefix) for prefix in ("", rng.choice(_PREFIXES))),
             *((self._check_selection, scan, selection) for selection in selections),
-            *((self._check_id, row) for row in rng.sample(live, min(len(live), 5))),
+            *((self._check_id, row) for row in rng.sample(with_streams, min(len(with_streams), 5))),
+            *((self._check_query, live, self._any_items()) for _ in range(2 * HAS_QUERIES)),
         ]
         rng.shuffle(checks)
         for check, *arguments in checks:
@@ -298,7 +334,38 @@ class ScannedStore:
 
     def _check_list(self, live, prefix):
         expected = sorted({row.stream for row in _selected(live, prefix=prefix)})
+        if HAS_QUERIES:  # earlier releases list the empty key of the events without a stream
+            expected = list(filter(None, expected))
         assert list(self.store.list_streams(prefix)) == expected, prefix
+
+    def _check_query(self, live, items):
+        query = reduce(or_, [eventstore.Query(*item, stream=stream) for *item, stream in items])
+        expected = [row for row in live if any(_matches(row, *item) for item in items)]
+        position = self._rng.choice(self._rng.choice([expected or live, live]) or [None])
+        position = self.history.start if position is None else position.position
+        later = [row for row in expected if row.position >= position]
+        earlier = [row for row in expected[::-1] if row.position <= position]
+        store, limit = self.store, self._rng.choice([1, 7, None])
+        self._check_condition(query, position - 1, later)
+        assert rows_of(store.load(query)) == expected, query
+        assert rows_of(store.read(query, position, limit=limit)) == later[:limit], query
+        backward = store.read(query, position, reverse=True, limit=limit)
+        assert rows_of(backward) == earlier[:limit], query
+        if self.history.start:
+            assert self._conflict(query, None).cause == "expired"
+        else:
+            self._check_condition(query, None, expected)
+
+    def _check_condition(self, query, after, matching):
+        """Only those that fail, because other threads check at the same time."""
+        if matching:
+            conflict = self._conflict(query, after)
+            assert (conflict.cause, conflict.position) == ("appended", matching[0].position), query
+
+    def _conflict(self, query, after):
+        with pytest.raises(quorumlog.QueryConflict) as raised:
+            self.store.append(None, NewEvent("", "refused"), unless=query, after=after)
+        return raised.value
 
     def _check_id(self, row):
         again = self.store.append(*_new_event(row), expected=ABSENT)
@@ -345,13 +412,31 @@ class ScannedStore:
             filters["correlation_id"] = rng.choice(list(_CORRELATIONS)) or "none"
         return dict(rng.sample(list(filters.items()), rng.choice([1, 1, 1, 2])))
 
+    def _any_items(self):
+        rng = self._rng
+        return [
+            (
+                rng.sample([*_TYPES, "none"], rng.choice([0, 0, 1, 3])),
+                rng.sample(list(_TAGS), rng.choice([0, 1, 1, 2])),
+                rng.choice([None, None, self._any(_STREAMS)]),
+            )
+            for _ in range(rng.choice([1, 1, 3]))
+        ]
+
     def _any(self, weights):
         return self._rng.choices(list(weights), list(weights.values()))[0]
 
 
 def _new_event(row):
-    event = NewEvent(row.data, row.type, id=UUID(row.id), correlation_id=row.correlation_id)
-    return row.stream, event
+    options = {"id": UUID(row.id), "correlation_id": row.correlation_id}
+    if HAS_QUERIES:
+        options["tags"] = tags_for(row.id)
+    return row.stream or None, NewEvent(row.data, row.type, **options)
+
+
+def _matches(row, types, tags, stream):
+    is_selected = (not types or row.type in types) and stream in (None, row.stream)
+    return is_selected and (not tags or set(tags) <= set(tags_for(row.id)))
 
 
 def _selected(rows, stream=None, types=None, prefix="", correlation_id=None):

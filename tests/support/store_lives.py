@@ -27,7 +27,7 @@ from support.command_line import succeed
 from support.concurrent_reads import concurrent_reads
 from support.scanned_stores import DAY_MS, TOPIC, WAIT_S, ScannedStore, opened
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_6, environment_of
+from upgrade.release import RELEASE_0_6, RELEASE_0_7, environment_of
 
 _PROGRAM = (sys.executable, store_program.__file__)
 _GROUP = "groups/1"
@@ -114,8 +114,16 @@ class Life:
         assert done.returncode == (-signal.SIGKILL if last_step else 0)
 
     def work_with_0_6(self, *, scavenges=False):
+        self.work_with(RELEASE_0_6, scavenges=scavenges)
+
+    def work_with(self, release, *, scavenges=False):
         """For a closed store."""
-        self.work_elsewhere(RELEASE_0_6, scavenges=scavenges)
+        self.work_elsewhere(release, scavenges=scavenges)
+
+    def downgrade(self):
+        """Release 0.7 continues the index, without labels for tags."""
+        with self.closed():
+            self.work_with(RELEASE_0_7)
 
     def follow(self):
         self.scanned.follow()
@@ -302,9 +310,9 @@ class ClusterLife(Life):
         self._start_nodes()
         super().open()
 
-    def work_with_0_6(self, *, scavenges=False):
-        self._start_nodes(RELEASE_0_6)
-        super().work_with_0_6(scavenges=scavenges)
+    def work_with(self, release, *, scavenges=False):
+        self._start_nodes(release)
+        super().work_with(release, scavenges=scavenges)
         self.close()
 
     def _start_nodes(self, release=None):

@@ -1,4 +1,4 @@
-"""The other processes of ``store_lives.py``. They also run with release 0.6.
+"""The other processes of ``store_lives.py``. They also run with releases 0.6 and 0.7.
 
 store_program.py serve COMMAND...    runs the command of a node with small runs and pages
 store_program.py work JSON           calls ``work`` with these arguments
@@ -60,8 +60,11 @@ def kill_at(step):
 
 
 def work(address, settings, journal, seed, scavenges, last_step):
+    from support import scanned_stores
     from support.scanned_stores import ScannedStore, opened
 
+    if not scanned_stores.HAS_QUERIES:
+        scanned_stores.store_tags_without_knowing_them()
     if last_step:
         kill_at(last_step)
     with opened(address, **settings) as (store, owner):
@@ -80,6 +83,7 @@ if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
     if not quorumlog.__version__.startswith("0.6."):
         use_small_runs()
+    if not quorumlog.__version__.startswith(("0.6.", "0.7.")):
         use_small_pages()
     if sys.argv[1] == "work":
         work(**json.loads(sys.argv[2]))

@@ -8,6 +8,9 @@ from random import Random
 from quorumlog.log.format.indexed import (
     KEY,
     LABEL_TAGS,
+    LIBRARY_KEY,
+    LIBRARY_TAGS,
+    TAGS,
     Entry,
     name_of,
 )
@@ -16,6 +19,8 @@ from quorumlog.log.format.records import encode_body
 from quorumlog.types import MAX_VERSION, RECORD_ID, RecordData
 from twins.bodies import some_body, some_bytes
 from twins.case import Case
+
+_TAG_HEADERS = (b"", b"[]", b'["a"]', b'["a","b","a"]', b'["a\\"", "b"]', b'["a",1]')
 
 
 def index_body(loops, body):
@@ -30,7 +35,10 @@ def keyed_body(rng):
     for _ in range(rng.randint(1, 4)):
         names = rng.sample([RECORD_ID, *LABEL_TAGS, "other"], rng.randrange(6))
         headers = {name: rng.choice((b"", b"a", some_bytes(rng))) for name in names}
-        records.append(RecordData(rng.choice((None, b"", b"v")), some_bytes(rng), headers))
+        for name in rng.sample([TAGS, LIBRARY_TAGS], rng.randrange(3)):
+            headers[name] = rng.choice(_TAG_HEADERS)
+        key = rng.choice((some_bytes(rng), LIBRARY_KEY))
+        records.append(RecordData(rng.choice((None, b"", b"v")), key, headers))
     return encode_body(records) + rng.choice((b"", some_body(rng)))
 
 

@@ -20,9 +20,10 @@ from quorumlog.errors import (
     DiskFull,
     InvalidArgument,
     InvalidBatch,
+    QueryConflict,
     RecordIdReused,
 )
-from quorumlog.eventstore import EventStore
+from quorumlog.eventstore import EventStore, NewEvent, Query
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
@@ -459,6 +460,19 @@ def test_appends_that_a_full_disk_refuses_use_no_version() -> None:
     disk.capacity_bytes = 1_000_000
     assert log.append_keyed([(b"a", b"x")], expected={b"a": count - 1}).versions == (count,)
     log.close()
+
+
+def test_an_event_that_a_full_disk_has_refused_matches_no_query() -> None:
+    disk = SimDisk(Random(1), capacity_bytes=100_000)
+    with keyed_log(disk, MemoryKeyStore()) as log:
+        store, query = EventStore(log), Query(tags=["x"])
+        with pytest.raises(DiskFull):
+            store.append(None, NewEvent("." * 200_000, "a", tags=["x"]), unless=query)
+        assert len(store.load(query)) == 0
+        disk.capacity_bytes = 1_000_000
+        store.append(None, NewEvent("", "a", tags=["x"]), unless=query)
+        with pytest.raises(QueryConflict):
+            store.append(None, NewEvent("", "a"), unless=query)
 
 
 def test_a_read_by_key_returns_no_record_before_a_read_by_offset(

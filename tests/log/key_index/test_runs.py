@@ -1,6 +1,7 @@
 """The runs answer as the store in memory does, through flushes, merges, crashes and damage."""
 
 import errno
+from contextlib import closing
 from copy import deepcopy
 from random import Random
 
@@ -8,6 +9,7 @@ import pytest
 
 from quorumlog import DiskFull, StorageError
 from quorumlog.log.key_index.runs import layers, merging, run
+from quorumlog.log.key_index.runs import store as runs_store
 from quorumlog.log.key_index.runs.store import RunKeyStore
 from quorumlog.log.key_index.store import (
     Changes,
@@ -159,6 +161,13 @@ class Writer:
         for each_store in (store, model):
             found = records.keys() & searched(each_store.with_key, key, offsets, limit, reverse)
             assert found >= {at for at, (each, _) in records.items() if each == key}
+        later = [each for at, each in self.records.items() if at >= offsets.start]
+        later_keys, later_labels = [each for each, _ in later], [each for _, each in later]
+        for each_store in (store, model):
+            # A query skips what has the count 0.
+            assert each_store.count_key(key, offsets.start) >= later_keys.count(key)
+            assert each_store.count_label(label, offsets.start) >= later_labels.count(label)
+            assert not each_store.unchecked()
 
 
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 100))]
@@ -205,6 +214,29 @@ def test_a_failure_leaves_all_that_was_flushed(seed, fault, tiny):
             writer = before
         writer.compare(store)
         assert len(disk.list_directory(PATH)) == len(store._layers.view.runs)
+
+
+def test_batches_that_another_release_has_added_are_unchecked_until_they_are_checked(tiny):
+    def write(count, *, is_earlier_release=False):
+        with pytest.MonkeyPatch.context() as patch, closing(opened(disk)) as store:
+            if is_earlier_release:
+                patch.setattr(runs_store, "CHECKED", b"u")  # so the real row is not renewed
+            for _ in range(count):
+                writer.write(store)
+                settle(store)
+        return opened(disk)
+
+    disk, writer = new_disk(), Writer(1)
+    assert not write(3).unchecked()
+    assert write(4, is_earlier_release=True).unchecked() == range(4, 8)
+    with closing(write(20)) as store:
+        assert store.unchecked() == range(4, 8)
+        store.note_checked(5)
+    assert opened(disk).unchecked() == range(6, 8)
+    with closing(write(1, is_earlier_release=True)) as store:
+        assert store.unchecked() == range(6, 29)
+        store.note_checked(28)
+    assert not write(1).unchecked()
 
 
 def everything(store):
