@@ -341,8 +341,8 @@ class ScannedStore:
     def _check_query(self, live, items):
         query = reduce(or_, [eventstore.Query(*item, stream=stream) for *item, stream in items])
         expected = [row for row in live if any(_matches(row, *item) for item in items)]
-        position = self._rng.choice(self._rng.choice([expected or live, live]) or [None])
-        position = self.history.start if position is None else position.position
+        rows = self._rng.choice([expected or live, live])
+        position = self._rng.choice([row.position for row in rows] or [self.history.start])
         later = [row for row in expected if row.position >= position]
         earlier = [row for row in expected[::-1] if row.position <= position]
         store, limit = self.store, self._rng.choice([1, 7, None])
