@@ -43,6 +43,8 @@ _RECORDS_PER_BATCH: Final = 8
 """To read a batch takes as long as to add this number of records."""
 _DROPS_PER_RECORD: Final = 8
 """To add a record takes as long as to drop this number."""
+_LABELS_PER_RECORD: Final = 8
+"""Records with more labels, which their tags give them, count as several."""
 
 _MAX_DELETIONS: Final = 1000
 
@@ -130,10 +132,14 @@ class RecentKeys:
     def backlog(self) -> int:
         """About how much work the next call has with earlier batches, in records to add."""
         covered_index = self.index.covered_index
-        dropped = self.held_records if covered_index != self._released_index else 0
+        held = max(self.held_records, len(self._labels) // _LABELS_PER_RECORD)
+        dropped = held if covered_index != self._released_index else 0
         first = max(self._known_index, covered_index) + 1
         batches = self.log.next_index - first
         added = self.log.size_from(first)[0] if batches > 0 else 0
+        if added and self._prepared is not None:
+            labels = sum([len(record.labels) for record in self._prepared.records])
+            added = max(added, labels // _LABELS_PER_RECORD)
         return added + batches * _RECORDS_PER_BATCH + dropped // _DROPS_PER_RECORD
 
     # -- changes, by the owner -------------------------------------------------------------------

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from quorumlog.errors import InvariantViolation, NotLeader, StorageError
 from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.indexed import LIBRARY_TAGS, TAGS
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
 from quorumlog.log.key_index.index import IndexBehind
 from quorumlog.log.key_index.queries import ReadNeeded
@@ -34,6 +35,8 @@ T = TypeVar("T")
 
 _LOOP_RECORDS: Final = 256
 """Work on more records or conditions than these takes too long for the event loop."""
+_LOOP_TAGS: Final = 4096
+_MIN_TAG_BYTES: Final = len('"a",')
 
 
 class LookupNeeded(Exception):
@@ -264,7 +267,16 @@ class KeyLookups:
 
 def fits_loop(draft: Draft, conditions: ExpectedVersions | None) -> bool:
     """Whether an append is small enough to be checked in the event loop."""
+    if len(draft.body) > _LOOP_TAGS * _MIN_TAG_BYTES and _may_have_many_tags(draft):
+        return False
     return draft.record_count <= _LOOP_RECORDS and len(conditions or ()) <= _LOOP_RECORDS
+
+
+def _may_have_many_tags(draft: Draft) -> bool:
+    """An estimate without parsing. It cannot look into a compressed body."""
+    body = bytes(draft.body)
+    has_tags = TAGS.encode() in body or LIBRARY_TAGS.encode() in body
+    return has_tags and body.count(b'",') > _LOOP_TAGS
 
 
 def _parse(draft: Draft, conditions: ExpectedVersions | None) -> tuple[ParsedAppend, Set[bytes]]:
