@@ -9,7 +9,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.selection import filter_items, type_selectors
-from quorumlog.log.key_index.queries import AnyItem, SearchCondition, matches
+from quorumlog.log.key_index.queries import AnyItem, Items, SearchCondition, matches
 from quorumlog.runtime.callables import check_plain, ran
 from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
@@ -78,6 +78,8 @@ class Projection:
         types: the registered classes of the event store, so that handlers can name them.
         query: the handlers get only the events that match it.
     """
+
+    _items: Items | None = None  # for the pickles before release 0.8
 
     def __init__(
         self,
