@@ -77,6 +77,22 @@ def test_a_decision_can_return_or_yield_events_with_and_without_streams(store):
     assert (third.causation_id, third.metadata) == (str(cause.id), {"by": "test"})
 
 
+def test_a_state_can_have_type_arguments(store):
+    def add(courses, event):
+        return courses | {event.data.course}
+
+    store.append(None, Enrolled(1, 1), Enrolled(2, 1))
+    seen = []
+    store.decide(Query([Enrolled]).fold(set[int], add), seen.append)
+    assert seen == [{1, 2}]
+
+
+@pytest.mark.parametrize("cls", [0, int | None])
+def test_the_state_of_a_fold_needs_a_class(cls):
+    with pytest.raises(InvalidArgument, match="the class of the state"):
+        Query().fold(cls, print)
+
+
 def test_each_fold_gets_its_own_data(store):
     store.append(None, Noted(["a"]))
     taking = Query([Noted]).fold(list, lambda words, event: words.append(event.data.words.pop()))

@@ -9,6 +9,7 @@ from functools import reduce
 from operator import or_
 from uuid import UUID, uuid4
 
+import numpy as np
 import pytest
 
 from quorumlog import ABSENT, ConfigError, InvalidArgument, QueryConflict, WrongExpectedVersion
@@ -320,6 +321,15 @@ def test_an_event_without_a_value_for_its_tag_is_refused(open_store, template, c
     with pytest.raises(InvalidArgument, match=cause):
         store.append(None, Ordered(uuid4(), [], Level.HIGH))
     assert store.load(Query()).position == -1
+
+
+@pytest.mark.parametrize("kind", [iter, np.array])
+def test_tags_of_any_iterable_stay_for_a_retry(store, kind):
+    new = NewEvent({}, "a", tags=kind(["x", "y"]))
+    store.append(None, new)
+    assert store.append(None, new).is_duplicate
+    (found,) = store.read(Query(tags=["x", "y"]), 0, reverse=np.True_)
+    assert found.id == new.id
 
 
 def test_a_tag_can_be_any_text(store):

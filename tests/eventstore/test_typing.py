@@ -14,7 +14,8 @@ from sqlite3 import Connection
 from typing import Any, assert_type
 
 import quorumlog
-from quorumlog.eventstore import AsyncEventStore, Event, LoadedStream
+from quorumlog.eventstore import AppendedEvents, AsyncEventStore, Event, LoadedStream
+from quorumlog.eventstore import Fold, LoadedQuery, NewEvent, Query
 from quorumlog.projections import Projection
 
 @dataclass
@@ -71,6 +72,40 @@ assert_type(accounts.execute("a", Account.deposit, 5).state, Account)
 accounts.execute("a", lambda account: account.deposit(5))
 accounts.execute("a", Account.deposit, "5")  # wrong
 
+deposits = Query([Deposited, "other"], ["account:a"]) | Query(stream="a")
+assert_type(store.load(deposits).events[0].data, Any)
+assert_type(store.load(deposits).of(Deposited), list[Event[Deposited]])
+loaded: LoadedQuery[Deposited] = store.load(deposits)
+print(loaded.events[0].data.reason)  # wrong
+print(store.load(deposits).version)  # wrong
+store.append(None, NewEvent(Closed(""), tags=["account:a"]), unless=loaded)
+store.append("a", Closed(""), unless=store.load("a"))  # wrong
+
+def add_id(ids: set[int], event: Event[Deposited]) -> None: ...
+
+state = deposits.fold(Account, Account.apply)
+count = deposits.fold(int, lambda count, event: count + 1)
+ids = deposits.fold(set[int], add_id)
+assert_type(state, Fold[Account])
+assert_type(count, Fold[int])
+assert_type(ids, Fold[set[int]])
+deposits.fold(int, Account.apply)  # wrong
+deposits.fold(Account, lambda account, event: print(account.balanse))  # wrong
+
+def close(account: Account, count: int, reason: str) -> Closed:
+    return Closed(reason)
+
+assert_type(store.decide(state, Account.deposit, 5), AppendedEvents | None)
+store.decide(state, lambda account: account.deposit(5), command_id="a")
+store.decide((state,), Account.deposit, 5)
+store.decide((state, count), close, "moved")
+store.decide((ids, state, count), lambda ids, account, count: close(account, count, ""))
+store.decide([state, count, ids, ids], lambda *states: None)
+store.decide(state, Account.deposit, "5")  # wrong
+store.decide((count, state), close, "moved")  # wrong
+store.decide((state, count), close)  # wrong
+store.decide(deposits, Account.deposit, 5)  # wrong
+
 def mail(job: quorumlog.SyncJob[Event[Closed]]) -> None:
     print(job.value.data.amount)  # wrong
 
@@ -78,6 +113,9 @@ store.queue("mail").work(mail)
 
 async def load(store: AsyncEventStore) -> None:
     assert_type((await store.aggregates(Account, Account.apply).load("a")).state, Account)
+    assert_type((await store.load(deposits)).position, int)
+    assert_type(await store.decide((state, count), close, "moved"), AppendedEvents | None)
+    await store.decide((state, count), close, 5)  # wrong
 """
 
 CACHE = Path(__file__).parents[2] / ".cache" / "mypy-of-events"

@@ -306,7 +306,7 @@ class AsyncEventStore:
     @overload
     async def decide(
         self,
-        folds: "lazy.Fold[S]",
+        folds: "lazy.Fold[S] | tuple[lazy.Fold[S]]",
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -464,7 +464,7 @@ class AsyncEventStore:
         if not isinstance(stream, str):
             items = self._items_of(stream)
             return complete_items(
-                self._query_pages(items, start, reverse, read_limit(limit), wanted)
+                self._query_pages(items, start, bool(reverse), read_limit(limit), wanted)
             )
         return complete_items(
             self._read(stream_key(stream), start, reverse, read_limit(limit), wanted)

@@ -75,6 +75,8 @@ class NewEvent:
     def __post_init__(self) -> None:
         if self.timestamp is not None:
             warn_of_seconds(self.timestamp)
+        if type(self.tags) is not tuple and isinstance(self.tags, Iterator):
+            object.__setattr__(self, "tags", tuple(self.tags))  # or a retry would have none
 
 
 _NOT_DECODED: Final = object()

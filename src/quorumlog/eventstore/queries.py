@@ -23,6 +23,7 @@ from quorumlog.log.key_index.queries import (
     check_witnesses,
 )
 from quorumlog.runtime.checks import number, wrong_type
+from quorumlog.types import subclassable
 
 S = TypeVar("S")
 D = TypeVar("D")
@@ -90,11 +91,14 @@ class Query:
         """Return a state that ``store.decide`` builds from the events of this query.
 
         Args:
-            cls: ``cls()`` is the state before the first event. It can also be ``int`` or ``bool``.
+            cls: ``cls()`` is the state before the first event. It can be ``int`` or ``set[str]``.
             fold: gets the state and an event. It changes the state, or returns a new one.
         """
         if not isinstance(cls, type):
-            raise wrong_type("cls", "the class of the state", cls)
+            origin = getattr(cls, "__origin__", None)  # as of `set[str]`
+            if not isinstance(origin, type):
+                raise wrong_type("cls", "the class of the state", cls)
+            cls = origin
         if not callable(fold):
             raise wrong_type("fold", "a function of the state and an event", fold)
         return Fold(self, cls, fold)
@@ -149,6 +153,7 @@ class Fold(Generic[S]):
         self._fold = fold
 
 
+@subclassable
 @dataclass(frozen=True, slots=True)
 class LoadedQuery(Generic[D_co]):
     """The result of ``store.load`` for a ``Query``: its events, oldest first. Pass it as ``unless``

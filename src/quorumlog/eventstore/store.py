@@ -127,7 +127,7 @@ class EventStore:
     @overload
     def decide(
         self,
-        folds: "lazy.Fold[S]",
+        folds: "lazy.Fold[S] | tuple[lazy.Fold[S]]",
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
         command_id: str | UUID | None = None,
@@ -246,7 +246,8 @@ class EventStore:
         wanted = ReadFilter.of(since, before, None, None)
         if not isinstance(stream, str):
             items = self._items_of(stream)
-            return self._read(self._query_pages(items, start, reverse, read_limit(limit), wanted))
+            pages = self._query_pages(items, start, bool(reverse), read_limit(limit), wanted)
+            return self._read(pages)
         key, limit = stream_key(stream), read_limit(limit)
         cursor = self._cursor(key, start, reverse, limit)
         return self._read(self._stream_pages(key, cursor, limit, wanted))

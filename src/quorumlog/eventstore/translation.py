@@ -141,7 +141,7 @@ def new_records(
             headers[SCHEMA] = b"%d" % data.schema
         if data.subject is not None and SUBJECT not in headers:
             headers[SUBJECT] = _subject_name(data.subject)
-        if data.tags or tags != ():
+        if data.tags or type(tags) is not tuple or tags:
             add_tags(headers, tags, data.tags)
         key = NO_STREAM if stream is None else stream_key(stream)
         records.append(RecordData(data.value, key, headers, timestamp=timestamp))
