@@ -6,7 +6,7 @@ record with its headers takes longer than such a handler. So the data is cut out
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from quorumlog.eventstore.event_types import EventTypes
@@ -21,7 +21,14 @@ from quorumlog.eventstore.translation import (
     stream_prefix,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.queries import AnyItem, Items, QueryItem, SearchCondition, matches
+from quorumlog.log.key_index.queries import (
+    NO_END,
+    AnyItem,
+    Items,
+    QueryItem,
+    SearchCondition,
+    matches,
+)
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import AnySelector, Selector, TagSelector
 from quorumlog.log.key_index.versions import RECORD_ID
@@ -30,8 +37,6 @@ from quorumlog.types import VersionedRecord
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.lazy_events import Kinds
-
-_NO_END: Final = (1 << 63) - 1
 
 
 class EventFilter:
@@ -82,7 +87,7 @@ class EventFilter:
         """Let ``reader`` skip other events, both old and new ones."""
         reader.wait_only_for(self.selectors)
         if conditions := self._conditions():
-            reader._search_for(conditions, _NO_END)
+            reader._search_for(conditions, NO_END)
 
     def _conditions(self) -> list[SearchCondition]:
         """What the key index can search for, with the cheapest search first."""
