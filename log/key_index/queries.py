@@ -111,7 +111,7 @@ def check_witnesses(keys: Sequence[bytes] | Mapping[bytes, int]) -> None:
         raise InvalidArgument(
             f"a condition may depend on the events of at most {MAX_WITNESSES} streams, whose names "
             f"have {MAX_WITNESS_BYTES} bytes together, but this one has {len(keys)} streams: use a "
-            "narrower query, or pass the query and a position"
+            "narrower query, or `append` with a query and a position"
         )
 
 

@@ -167,6 +167,8 @@ def test_wrong_folds_and_functions_are_refused(store):
         store.decide(Query().fold(int, later), lambda _: Noted())
     with pytest.raises(ConfigError):
         store.decide(count("x"), later)
+    with pytest.raises(ConfigError, match="has returned None"):
+        store.decide(Query().fold(int, lambda *_: None), lambda _: Noted())
     with pytest.raises(ConfigError, match="must return a int"):
         store.decide(Query().fold(int, lambda *_: "1"), lambda _: Noted())
     assert len(store.load(Query())) == 1
@@ -218,3 +220,15 @@ async def test_concurrent_appends_conflict_only_if_they_are_related(kind, tmp_pa
         await asyncio.gather(
             *(store.decide(folds(*pair), enroll, *pair, max_attempts=1) for pair in unrelated)
         )
+
+
+async def test_a_burst_on_one_tag_takes_few_attempts_for_each_decision():
+    def take(students, _, student):
+        return Enrolled(1, student)
+
+    async with quorumlog.connect_async("memory:") as client:
+        store = client.event_store("school", types=TYPES)
+        await asyncio.gather(
+            *(store.decide(folds(1, n)[::-1], take, n, max_attempts=10) for n in range(150))
+        )
+        assert len(await store.load(Query())) == 150

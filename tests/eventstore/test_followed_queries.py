@@ -11,7 +11,7 @@ import quorumlog
 from quorumlog import InvalidArgument
 from quorumlog.embedded.record_reader import Chunks
 from quorumlog.embedded.watches import Watch
-from quorumlog.eventstore import Event, NewEvent, Query
+from quorumlog.eventstore import STREAM_DELETED, Event, NewEvent, Query
 from quorumlog.eventstore.tags import tags_header
 from quorumlog.log.format.indexed import TAGS, TYPE
 from quorumlog.log.key_index.selectors import SelectorIndex, TagSelector
@@ -130,3 +130,13 @@ def test_a_projection_follows_its_query_and_sets_an_event_without_a_stream_aside
             model.retry(next(store.read_all(failed.position)))
             assert not model.failed_events()
     assert seen == [(0, {"x"}, {})] * 2
+
+
+def test_a_projection_of_tags_learns_of_deletions(tmp_path):
+    projection, seen = Projection("p", query=Query(tags=["x"])), []
+    projection.on("a", STREAM_DELETED)(lambda event, db: seen.append(event.type))
+    with quorumlog.open_event_store(None) as store:
+        store.append("s", event("a", "x"), event("a", "y"))
+        store.delete("s")
+        ProjectionRunner(projection, store, tmp_path / "model").catch_up()
+    assert seen == ["a", STREAM_DELETED]

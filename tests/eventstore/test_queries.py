@@ -4,7 +4,8 @@ import pickle
 import random
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from enum import StrEnum
+from decimal import Decimal
+from enum import Enum, StrEnum
 from functools import reduce
 from operator import or_
 from uuid import UUID, uuid4
@@ -15,6 +16,7 @@ import pytest
 from quorumlog import ABSENT, ConfigError, InvalidArgument, QueryConflict, WrongExpectedVersion
 from quorumlog.errors import UnknownEventType
 from quorumlog.eventstore import EventTypes, NewEvent, Query
+from quorumlog.eventstore.tags import TagTemplate
 from quorumlog.log.format import indexed
 
 
@@ -330,6 +332,23 @@ def test_tags_of_any_iterable_stay_for_a_retry(store, kind):
     assert store.append(None, new).is_duplicate
     (found,) = store.read(Query(tags=["x", "y"]), 0, reverse=np.True_)
     assert found.id == new.id
+
+
+class Mixed(str, Enum):  # noqa: UP042 - its text is its name
+    A = "a"
+
+
+@pytest.mark.parametrize("value", [datetime.now(UTC), Decimal("1.5"), Mixed.A, [Mixed.A], b"a"])
+def test_a_value_that_equals_one_with_another_text_is_refused(value):
+    with pytest.raises(InvalidArgument, match="the same str for equal values"):
+        list(TagTemplate("slot:{value}").tags_of({"value": value}, "booked"))
+
+
+def test_a_loaded_query_of_another_store_is_refused(filled, open_store):
+    other = open_store()
+    other.append(None, event("a", "x"), *(event() for _ in range(9)))
+    with pytest.raises(InvalidArgument, match="another store object"):
+        other.append(None, event(), unless=filled.load(Query(tags=["x"])))
 
 
 def test_a_tag_can_be_any_text(store):

@@ -135,7 +135,8 @@ def read(
     tabs. Without a stream, the stream and version are empty. --json prints one object per line,
     also with ids and metadata. Binary data is printed as Base64, and encrypted data is omitted.
     Without --follow, the command exits with 1 if STREAM does not exist. A name with a slash is a
-    directory of `open_event_store`, which may be in use.
+    directory of `open_event_store`, which may be in use. Without STREAM, deleted events are printed
+    until they are scavenged.
     """
     if name is not None and prefix:
         raise click.UsageError("pass either STREAM or --prefix, not both")

@@ -140,6 +140,8 @@ class AsyncEventStore:
         self._check_may_erase: AsyncPermissionCheck | None = None
         self._find_copies: AsyncCopyFinder | None = None
         self._append_times = AppendTimes()
+        self._origin = object()
+        """What a ``LoadedQuery`` has of this store, without keeping it alive."""
         self._has_subject_keys = subject_keys is not None
 
     async def append(
@@ -220,7 +222,7 @@ class AsyncEventStore:
         if unless is not None or after is not None:
             from quorumlog.eventstore.queries import condition_of
 
-            condition = condition_of(self._types, unless, after)
+            condition = condition_of(self._types, unless, after, self._origin)
         receipt = await self._append(records, conditions(expected or {}), condition)
         return AppendedEvents(*receipt.appended)
 
@@ -279,7 +281,7 @@ class AsyncEventStore:
         while load.next is not None:
             load.take(await self._log._read_query(load.next))
         events = await self._events_of(self._stream_filter.select(load.records))
-        return LoadedQuery(query, events, load.end_offset - 1)
+        return LoadedQuery(query, events, load.end_offset - 1, _origin=self._origin)
 
     async def version(self, stream: str) -> int | KeyState:
         """The version of a stream's newest event, or ``ABSENT`` if the stream does not exist.
@@ -375,7 +377,8 @@ class AsyncEventStore:
             arguments: each attempt gets the same objects, so ``decide`` must not consume or change
                 them, or anything else. An iterator or a file is refused.
             command_id: if a decision with this id has appended to the store, append nothing, and
-                return its result with ``is_duplicate``. The ids of the events are derived from it.
+                return its result with ``is_duplicate``. The ids of the events are derived from it,
+                and replace their own.
             caused_by, metadata: as in :meth:`append`.
             max_attempts: how often it decides while other writers are faster.
 

@@ -2,16 +2,19 @@
 
 With a *command id*, the ids of the events are derived from it, as those of an aggregate are. The
 store for threads uses these coroutines too (``aggregates/calls.py``).
+
+A burst on one tag would let most decisions lose again and again. So after a conflict, those of one
+store take turns on the item of their query that the conflicting event has matched.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 from uuid import UUID
 
-from quorumlog.errors import InvalidArgument, QueryConflict, RecordIdReused
+from quorumlog.errors import ConfigError, InvalidArgument, QueryConflict, RecordIdReused
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
 from quorumlog.eventstore.commands import (
     check_command,
@@ -25,11 +28,13 @@ from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.eventstore.ports import AsyncEventLog, EventLog
 from quorumlog.eventstore.queries import Fold, LoadedQuery, Query, condition_of
 from quorumlog.eventstore.translation import new_records
-from quorumlog.log.key_index.queries import QueryCondition, QueryItem, QueryRead, matches
+from quorumlog.log.key_index.queries import Items, QueryCondition, QueryItem, QueryRead, matches
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.runtime import callables, checks
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import RECORD_ID, ExpectedVersions, Receipt, RecordData
+
+_IMMUTABLE: Final = (int, float, str, bytes, tuple, frozenset)
 
 
 class Store(Protocol):
@@ -42,11 +47,22 @@ class Store(Protocol):
     @property
     def _calls(self) -> ThreadCalls | TaskCalls: ...
 
+    @property
+    def _origin(self) -> object: ...
+
     def _load_query(self, query: Query) -> Any: ...
 
     def _append(
         self, records: list[RecordData], expected: ExpectedVersions, unless: QueryCondition
     ) -> Any: ...
+
+
+class _Lost(Exception):
+    """Another writer was faster. A ``QueryConflict`` itself could also come from the program."""
+
+    def __init__(self, conflict: QueryConflict) -> None:
+        super().__init__()
+        self.conflict = conflict
 
 
 @dataclass(slots=True)
@@ -65,7 +81,9 @@ class Decision:
     def __post_init__(self) -> None:
         given = self.folds
         self.folds = tuple(given) if isinstance(given, list | tuple) else (given,)
-        if not self.folds or not all(isinstance(each, Fold) for each in self.folds):
+        if not self.folds:
+            raise InvalidArgument("a decision needs at least one fold: without any, use `append`")
+        if not all(isinstance(each, Fold) for each in self.folds):
             raise checks.wrong_type("folds", "a result of Query.fold, or a tuple of them", given)
         check_command(self.decide, self.id)
         self.max_attempts = checks.number("max_attempts", self.max_attempts)
@@ -77,39 +95,66 @@ class Decision:
                 )
 
     async def run(self) -> AppendedEvents | None:
-        store, calls = self.store, self.store._calls
-        query = reduce(or_, [each.query for each in self.folds])
-        conflicts = 0
+        calls, query = self.store._calls, reduce(or_, [each.query for each in self.folds])
+        items, conflicts = query._items_for(self.store._types), 0
+        busy = calls.first_in_turn(items)
+        if busy is None:
+            try:
+                return await self._attempt(query)
+            except _Lost as lost:
+                if self.max_attempts == 1:
+                    raise lost.conflict from None
+                busy, conflicts = await self._item_of(lost.conflict, items), 1
+        retry = partial(self._retry, query, conflicts)
+        result: AppendedEvents | None = await calls.result(calls.in_turn(busy, retry))
+        return result
+
+    async def _retry(self, query: Query, conflicts: int) -> AppendedEvents | None:
         while True:
-            loaded: LoadedQuery[Any] = await calls.result(store._load_query(query))
             try:
-                records = self._records(loaded)
-            except Exception as error:
-                reraise_interruption(error)
-                # It may fail, or do nothing, only because the states have its events already.
-                if repeated := await self._repeated():
-                    return repeated
-                raise
-            if not records:
-                return await self._repeated()
-            try:
-                condition = condition_of(store._types, loaded, None)
-                receipt: Receipt = await calls.result(store._append(records, {}, condition))
-            except RecordIdReused:
-                # An earlier call with this command id may have decided on other events.
-                if repeated := await self._repeated():
-                    return repeated
-                raise
-            except QueryConflict:
-                # Only this error proves that nothing was appended, or will be.
+                return await self._attempt(query)
+            except _Lost as lost:
                 conflicts += 1
                 if conflicts >= self.max_attempts:
-                    raise
-            else:
-                appended = AppendedEvents(*receipt.appended)
-                # The earlier call may have appended further events.
-                return (appended.is_duplicate and await self._repeated()) or appended
-            await calls.sleep(conflict_pause_s(conflicts))
+                    raise lost.conflict from None
+            await self.store._calls.sleep(conflict_pause_s(conflicts))
+
+    async def _item_of(self, conflict: QueryConflict, items: Items) -> QueryItem:
+        """The item that the event of ``conflict`` matches, or else the first one."""
+        if len(items) == 1 or conflict.cause != "appended":
+            return items[0]
+        read = QueryRead(items, conflict.position, conflict.position + 1)
+        page = await self.store._calls.result(self.store._log._read_query(read))
+        records = [decoded(*stored) for stored in page.records]
+        return next((item for item in items for each in records if matches([item], each)), items[0])
+
+    async def _attempt(self, query: Query) -> AppendedEvents | None:
+        store, calls = self.store, self.store._calls
+        loaded: LoadedQuery[Any] = await calls.result(store._load_query(query))
+        try:
+            records = self._records(loaded)
+        except Exception as error:
+            reraise_interruption(error)
+            # It may fail, or do nothing, only because the states have its events already.
+            if repeated := await self._repeated():
+                return repeated
+            raise
+        if not records:
+            return await self._repeated()
+        condition = condition_of(store._types, loaded, None, store._origin)
+        try:
+            receipt: Receipt = await calls.result(store._append(records, {}, condition))
+        except RecordIdReused:
+            # An earlier call with this command id may have decided on other events.
+            if repeated := await self._repeated():
+                return repeated
+            raise
+        except QueryConflict as conflict:
+            # Only this error proves that nothing was appended, or will be.
+            raise _Lost(conflict) from None
+        appended = AppendedEvents(*receipt.appended)
+        # The earlier call may have appended further events.
+        return (appended.is_duplicate and await self._repeated()) or appended
 
     def _records(self, loaded: LoadedQuery[Any]) -> list[RecordData]:
         states = [self._state(each, loaded.events) for each in self.folds]
@@ -123,7 +168,8 @@ class Decision:
             items = fold.query._items_for(self.store._types)
             # Each fold decodes its own data, which it may keep and change.
             events = [event._unread() for event in events if matches(items, event._record)]
-        return folded(fold._cls(), events, fold._fold, fold._cls, "the fold of a query")
+        step = partial(_new_state, fold._fold) if issubclass(fold._cls, _IMMUTABLE) else fold._fold
+        return folded(fold._cls(), events, step, fold._cls, "the fold of a query")
 
     def _events_in(self, decided: Any) -> list[Any]:
         if decided is None:
@@ -161,6 +207,17 @@ class Decision:
             if not page.has_more:
                 return AppendedEvents(position, tuple(versions or [-1]), is_duplicate=True)
             read = read.after(page)._replace(max_records=0)
+
+
+def _new_state(fold: Callable[[Any, Event], Any], state: object, event: Event) -> object:
+    """None would keep the state, which hides a forgotten ``return``."""
+    result = fold(state, event)
+    if result is None:
+        raise ConfigError(
+            f"the fold of a query has returned None, but cannot change a {type(state).__name__}: "
+            "return the next state, also if that is the same"
+        )
+    return result
 
 
 def _is_pair(value: object) -> bool:

@@ -5,7 +5,7 @@ A query names classes and texts. The store translates it into the items of its l
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from quorumlog.errors import InvalidArgument
@@ -92,7 +92,8 @@ class Query:
 
         Args:
             cls: ``cls()`` is the state before the first event. It can be ``int`` or ``set[str]``.
-            fold: gets the state and an event. It changes the state, or returns a new one.
+            fold: gets the state and an event. It changes the state, or returns a new one. It always
+                has to return a state that cannot be changed, such as an ``int``.
         """
         if not isinstance(cls, type):
             origin = getattr(cls, "__origin__", None)  # as of `set[str]`
@@ -157,7 +158,8 @@ class Fold(Generic[S]):
 @dataclass(frozen=True, slots=True)
 class LoadedQuery(Generic[D_co]):
     """The result of ``store.load`` for a ``Query``: its events, oldest first. Pass it as ``unless``
-    to an append that depends on them, which then fails if the query has other events by now.
+    to an append that depends on them, which then fails if the query has other events by now. Only
+    the store object that has loaded it takes it.
 
     Attributes:
         position: the last one of the whole store at the load, or -1 if it was empty.
@@ -166,6 +168,7 @@ class LoadedQuery(Generic[D_co]):
     query: Query
     events: Sequence[Event[D_co]]
     position: int
+    _origin: object = field(default=None, kw_only=True, repr=False, compare=False)
 
     def of(self, cls: type[D]) -> list[Event[D]]:
         """As :meth:`LoadedStream.of`."""
@@ -194,8 +197,11 @@ def witnesses_of(events: Sequence[Event[Any]]) -> dict[bytes, int]:
     return {record.key: record.offset for record in records if record.key}
 
 
-def condition_of(types: EventTypes, unless: object, after: object) -> QueryCondition:
-    """The condition for the arguments of an append. Raises InvalidArgument and UnknownEventType."""
+def condition_of(
+    types: EventTypes, unless: object, after: object, origin: object
+) -> QueryCondition:
+    """The condition for the arguments of an append to the store with this ``origin``. Raises
+    InvalidArgument and UnknownEventType."""
     if isinstance(unless, Query):
         start = 0 if after is None else number("after", after, lowest=-1) + 1
         return QueryCondition(unless._items_for(types), min(start, NO_END))
@@ -203,6 +209,11 @@ def condition_of(types: EventTypes, unless: object, after: object) -> QueryCondi
         raise wrong_type("unless", "a Query, or the result of loading one", unless)
     if after is not None:
         raise InvalidArgument("a loaded query has its position already: omit `after`")
+    if unless._origin is not origin:
+        raise InvalidArgument(
+            "this query was loaded by another store object, whose positions may be others: load it "
+            "with this one, or pass unless=loaded.query, after=loaded.position"
+        )
     witnesses = witnesses_of(unless.events)
     check_witnesses(witnesses)
     return QueryCondition(unless.query._items_for(types), unless.position + 1, witnesses)

@@ -2,8 +2,7 @@
 
 import json
 from collections.abc import Iterable, Iterator, Sequence, Set
-from datetime import date
-from decimal import Decimal
+from datetime import date, datetime
 from enum import Enum
 from itertools import islice, product
 from string import Formatter
@@ -13,7 +12,7 @@ from uuid import UUID
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.eventstore.limits import MAX_TAG_BYTES, MAX_TAGS, encoded_name
 
-_SCALARS: Final = (str, int, UUID, Enum, date, Decimal)
+_PLAIN: Final = (str, int, UUID)
 
 
 def tag_list(tags: object) -> list[str]:
@@ -70,16 +69,24 @@ class TagTemplate:
                 f"an event of type {type_name!r} has no field {name!r} for its tag {self._text!r}: "
                 "add the field, or set it to None to omit the tag"
             ) from error
-        if isinstance(value, _SCALARS):
+        if type(value) in _PLAIN:
             return [value]
-        is_list = isinstance(value, Sequence | Set) and not isinstance(value, bytes | bytearray)
+        is_list = isinstance(value, Sequence | Set) and not isinstance(value, str | bytes)
         items = value if is_list else [value]
         for item in items:
-            if item is not None and not isinstance(item, _SCALARS):
+            if item is not None and not _has_one_text(item):
                 raise InvalidArgument(
                     f"the field {name!r} of an event of type {type_name!r} has a "
                     f"{type(item).__name__}, which cannot be in the tag {self._text!r}: use a "
-                    "property that returns a str"
+                    "property that returns the same str for equal values, or a StrEnum"
                 )
         # By their texts, so that the limit counts different tags.
         return list(dict.fromkeys(f"{item}" for item in items if item is not None))
+
+
+def _has_one_text(value: object) -> bool:
+    """Whether equal values give the same tag, also in the f-string of a query. Times in two zones
+    do not, and neither do 1.5 and 1.50."""
+    if isinstance(value, Enum):
+        return f"{value}" == f"{value.value}"
+    return isinstance(value, (*_PLAIN, date)) and not isinstance(value, datetime)

@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar, overload
 from quorumlog import lazy
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.models import STREAM_DELETED, Event
 from quorumlog.eventstore.selection import filter_items, type_selectors
-from quorumlog.log.key_index.queries import AnyItem, Items, SearchCondition, matches
+from quorumlog.log.key_index.queries import AnyItem, Items, QueryItem, SearchCondition, matches
 from quorumlog.runtime.callables import check_plain, ran
 from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
@@ -23,6 +23,8 @@ D = TypeVar("D")
 D_co = TypeVar("D_co", covariant=True)
 R = TypeVar("R")
 
+_DELETIONS: Final = QueryItem(frozenset([STREAM_DELETED.encode()]))
+"""They have no tags, but a read model must not keep what was deleted."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")
 _TABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,49}")
 """PostgreSQL allows 63 bytes, which have to be enough for the suffix and the names of indexes."""
@@ -76,7 +78,7 @@ class Projection:
         version: increase it after a change of the tables, handlers or query. The runner then
             applies all events again to new tables, which replace the earlier ones at the end.
         types: the registered classes of the event store, so that handlers can name them.
-        query: the handlers get only the events that match it.
+        query: the handlers get only the events that match it, and every ``STREAM_DELETED``.
     """
 
     _items: Items | None = None  # for the pickles before release 0.8
@@ -101,7 +103,8 @@ class Projection:
         self.version: Final = version
         self._tables: dict[str, Table] = {}
         self._types = types or EventTypes()
-        self._items = filter_items(self._types, query)
+        items = filter_items(self._types, query)
+        self._items = None if items is None else [*items, _DELETIONS]
         self._handlers: dict[str, _Registered] = {}
         self._setup: list[Callable[[Any], object]] = []
 

@@ -17,7 +17,7 @@ one ``ThreadCalls`` or ``TaskCalls``.
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable, Iterable
 from contextlib import suppress
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
@@ -59,8 +59,12 @@ class ThreadCalls:
     async def sleep(self, delay_s: float) -> None:
         await self.blocking(time.sleep, delay_s)
 
-    def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a command after the earlier ones of this store on its stream.
+    def first_in_turn(self, names: Iterable[T]) -> T | None:
+        """The first of ``names`` on which commands are taking turns."""
+        return next((name for name in names if (name, forks()) in self._turns), None)
+
+    def in_turn(self, stream: Hashable, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a command after the earlier ones of this store on its stream, or item of a query.
 
         This only saves conflicts. The expected version keeps a command correct without the lock.
         """
@@ -81,7 +85,7 @@ class TaskCalls:
     """The methods of :class:`ThreadCalls` for an ``AsyncEventStore``. None blocks the loop."""
 
     def __init__(self) -> None:
-        self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        self._turns: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
 
     async def result(self, returned: Coroutine[Any, Any, T] | T) -> T:
         return await cast("Coroutine[Any, Any, T]", returned)
@@ -95,7 +99,10 @@ class TaskCalls:
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
 
-    async def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def first_in_turn(self, names: Iterable[T]) -> T | None:
+        return next((name for name in names if name in self._turns), None)
+
+    async def in_turn(self, stream: Hashable, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
         lock = self._turns.get(stream)
         is_held = False
         try:
