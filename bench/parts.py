@@ -64,6 +64,7 @@ PUBLISHED: Final[dict[str, Measure]] = {
         published=("`execute`", "Load a stream", "A script", "Memory for each"),
     ),
     "busy": measure_busy_store,
+    "decisions": measure_decisions,
     "peers": measure_peers,
     "records": measure_records,
     "loads": measure_loads,
@@ -86,7 +87,6 @@ PUBLISHED: Final[dict[str, Measure]] = {
 
 PARTS: Final[dict[str, Measure]] = {
     **PUBLISHED,
-    "decisions": measure_decisions,
     "handlers": _table_of(measure_handlers),
     "failing_handlers": _table_of(measure_failing_handlers),
     "plain": _table_of(measure_plain),
