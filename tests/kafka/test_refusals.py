@@ -18,12 +18,10 @@ def servers():
         yield cluster.kafka_servers
 
 
-@pytest.mark.parametrize("binding", ["confluent-kafka-python", "confluent-kafka-go"])
-def test_confluent_kafka_cannot_use_the_new_group_protocol(servers, binding):
+def test_confluent_kafka_fails_with_an_assignor_that_the_node_lacks(servers):
     settings = {"bootstrap.servers": servers, "group.id": "g", "group.protocol": "consumer"}
-    settings |= {"client.software.name": binding, "client.software.version": "2.16.0"}
-    with closing(confluent_kafka.Consumer(settings)) as consumer:
+    with closing(confluent_kafka.Consumer(settings | {"group.remote.assignor": "own"})) as consumer:
         consumer.subscribe(["t"])
         error = consumer.poll(WAIT_S).error()
     assert error.code() == confluent_kafka.KafkaError._FATAL
-    assert "ConsumerGroupHeartbeat fatal error: Broker: API version not supported" in error.str()
+    assert "assignor" in error.str()

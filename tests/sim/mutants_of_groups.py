@@ -63,9 +63,9 @@ def _loss_not_noticed(leave: Any) -> Any:
 
 
 def _not_released_first(needed_writes: Any) -> Any:
-    def mutant(state: Any, layouts: Any) -> Iterator[assignor.Write]:
+    def mutant(*arguments: Any) -> Iterator[assignor.Write]:
         """The leader takes a partition away instead of asking for it."""
-        for write in needed_writes(state, layouts):
+        for write in needed_writes(*arguments):
             owns = write.key.replace(f"/{keys.GIVES}/", f"/{keys.OWNS}/")
             yield write if owns == write.key else assignor.Write(owns, None)
 
@@ -73,8 +73,8 @@ def _not_released_first(needed_writes: Any) -> Any:
 
 
 def _never_recalled(needed_writes: Any) -> Any:
-    return lambda state, layouts: (
-        write for write in needed_writes(state, layouts) if f"/{keys.GIVES}/" not in write.key
+    return lambda *arguments: (
+        write for write in needed_writes(*arguments) if f"/{keys.GIVES}/" not in write.key
     )
 
 

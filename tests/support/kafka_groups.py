@@ -79,10 +79,56 @@ async def leave(wire, member, group="g"):
     return (await wire.call(pb.LeaveGroupRequest(group_id=group, member_id=member[1]))).error_code
 
 
+class NewMember:
+    """A member of the new protocol, which gives up and takes partitions as soon as it is told.
+    ``fields`` are those of each request, and ``owned`` has pairs of a topic id and a partition."""
+
+    def __init__(self, wire, id, **fields):
+        self.wire, self.epoch, self.owned, self.interval = wire, 0, set(), None
+        self.fields = {
+            "group_id": "g",
+            "member_id": id,
+            "rebalance_timeout": MINUTE,
+            "subscribed_topic_names": ("orders",),
+            **fields,
+        }
+
+    @property
+    def partitions(self):
+        return {partition for _, partition in self.owned}
+
+    async def beat(self, epoch=None, owned=None):
+        pb = schema("consumer_group_heartbeat", 1)
+        partitions = tuple(
+            pb.TopicPartitions(topic_id=topic_id, partitions=(partition,))
+            for topic_id, partition in sorted(self.owned if owned is None else owned)
+        )
+        request = pb.ConsumerGroupHeartbeatRequest(
+            member_epoch=self.epoch if epoch is None else epoch,
+            topic_partitions=partitions,
+            **self.fields,
+        )
+        response = await self.wire.call(request)
+        if response.error_code == Code.NONE:
+            self.epoch, self.interval = response.member_epoch, response.heartbeat_interval
+        if response.assignment is not None:
+            topics = response.assignment.topic_partitions
+            self.owned = {(each.topic_id, number) for each in topics for number in each.partitions}
+        return response.error_code
+
+
 async def commit(
-    wire, partition, offset, member=(-1, ""), topic="orders", metadata="", epoch=-1, group="g"
+    wire,
+    partition,
+    offset,
+    member=(-1, ""),
+    topic="orders",
+    metadata="",
+    epoch=-1,
+    group="g",
+    version=8,
 ):
-    pb = schema("offset_commit", 8)
+    pb = schema("offset_commit", version)
     position = pb.OffsetCommitRequestPartition(
         partition_index=partition,
         committed_offset=offset,

@@ -57,6 +57,22 @@ def balanced(
     }
 
 
+def in_ranges(
+    partitions: Mapping[str, Sequence[Source]], subscriptions: Mapping[str, Collection[str]]
+) -> dict[Source, str]:
+    """As :func:`balanced`, but the seats get consecutive partitions of each topic, in their order.
+    So topics with the same subscribers and size have equal partitions at one seat, for a join."""
+    target: dict[Source, str] = {}
+    for topic, sources in sorted(partitions.items()):
+        seats = [seat for seat, topics in subscriptions.items() if topic in topics]
+        start = 0
+        for number, seat in enumerate(seats):
+            count = len(sources) // len(seats) + (number < len(sources) % len(seats))
+            target.update(dict.fromkeys(sources[start : start + count], seat))
+            start += count
+    return target
+
+
 def _distribute(free: list[Source], seats: dict[str, list[Source]], loads: dict[str, int]) -> None:
     """Give each ``free`` partition of one topic to the seat with the smallest load.
 

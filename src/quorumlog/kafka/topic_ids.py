@@ -23,6 +23,11 @@ def topic_uuid(topic_id: TopicId) -> bytes:
     return _PREFIX + topic_id.to_bytes(_ID_BYTES)
 
 
+def number_in(uuid: bytes) -> int:
+    """The Raft group of the first partition of the topic with this id."""
+    return first_group_of(TopicId(int.from_bytes(uuid[-_ID_BYTES:])))
+
+
 def topic_with_uuid(metadata: MetadataState, uuid: bytes) -> Topic:
     """Return the topic with this id. Tables count as unknown. Raises Refusal."""
     topic_id = TopicId(int.from_bytes(uuid[-_ID_BYTES:]))

@@ -28,7 +28,11 @@ key                                 value
 ``id``                              only in the shared table: :class:`SharedId`
 *consumer groups of Kafka's protocol* (:mod:`quorumlog.kafka.groups`)
 ``member/kafka/`` member id         :class:`Member`, for operators. It ends with the group's lease
-``kafka/members``                   their subscriptions and assignments. It ends with that lease
+                                    In a group that the node assigns: :class:`KafkaSeat`
+``kafka/members``                   their subscriptions and assignments. It ends with that lease.
+                                    In a group that the node assigns: ``SEATED_MARK``
+``kafka/seated``                    empty. The node has assigned the group's last members
+``kafka/epoch``                     the last epoch or token of such a member
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
 ``kafka/commit/`` source            :class:`~quorumlog.protocol.commit_notes.CommitNote`
@@ -81,6 +85,8 @@ MOVED_IN: Final = "moved-in"
 SHARED_ID: Final = "id"
 KAFKA_MEMBER: Final = "member/kafka/"
 KAFKA_MEMBERS: Final = "kafka/members"
+KAFKA_SEATED: Final = "kafka/seated"
+KAFKA_EPOCH: Final = "kafka/epoch"
 KAFKA_GENERATION: Final = "kafka/generation"
 KAFKA_TYPE: Final = "kafka/type"
 KAFKA_COMMIT: Final = "kafka/commit/"
@@ -107,6 +113,9 @@ _OF_TOPICS: Final = (
 # The keys of the shared table that belong to no group.
 METADATA_INDEX: Final = "metadata-index"
 MOVED_OUT: Final = "moved-out"
+
+SEATED_MARK: Final = b'{"seated":true}'
+"""Release 0.7 takes it for classic members that it cannot read, which then have to join again."""
 
 MAX_REASON_BYTES: Final = 500
 """The limit for the reason in a :class:`Death`."""
@@ -156,6 +165,22 @@ class CheckingMember(NamedTuple):
     client: str
     rejoin_ms: int
     checks_ranges: bool
+
+
+class KafkaSeat(NamedTuple):
+    """A :class:`Member` of Kafka's protocol to which the node assigns partitions.
+
+    Attributes:
+        token: in place of the id of a lease.
+        assignor: the way of assigning that it prefers, or empty.
+    """
+
+    seat: str
+    topics: list[str]
+    client: str
+    rejoin_ms: int
+    token: int
+    assignor: str
 
 
 class Owner(NamedTuple):

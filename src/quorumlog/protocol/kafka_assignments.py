@@ -10,7 +10,8 @@ sizes in bytes::
 import json
 import struct
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 CONSUMER: Final = "consumer"
@@ -34,17 +35,37 @@ def owners_in(members: bytes) -> dict[tuple[str, int], str]:
     return {place: member for member, data in assignments.items() for place in _partitions(data)}
 
 
-def _partitions(assignment: bytes) -> Iterator[tuple[str, int]]:
-    try:
-        (topics,) = struct.unpack_from(">I", assignment, 2)
-        at = 6
+def _partitions(assignment: bytes) -> list[tuple[str, int]]:
+    return partitions_at(assignment, 2)[0]
+
+
+def partitions_at(data: bytes, at: int) -> tuple[list[tuple[str, int]], int]:
+    """The topics and partitions in the list that begins at ``at``, and where they end."""
+    found: list[tuple[str, int]] = []
+    with suppress(struct.error):
+        (topics,) = struct.unpack_from(">i", data, at)
+        at += 4
         for _ in range(topics):
-            (length,) = struct.unpack_from(">H", assignment, at)
-            name, count = struct.unpack_from(f">{length}sI", assignment, at + 2)
+            (length,) = struct.unpack_from(">H", data, at)
+            name, count = struct.unpack_from(f">{length}sI", data, at + 2)
             at += 6 + length
             topic = name.decode("latin-1")
-            for partition in struct.unpack_from(f">{count}i", assignment, at):
-                yield topic, partition
+            found += [
+                (topic, partition) for partition in struct.unpack_from(f">{count}i", data, at)
+            ]
             at += 4 * count
-    except struct.error:
-        return
+    return found, at
+
+
+def encode_assignment(partitions: Iterable[tuple[str, int]]) -> bytes:
+    """An assignment of version 0, which every consumer reads, without data of an assignor."""
+    by_topic: dict[str, list[int]] = {}
+    for topic, partition in sorted(partitions):
+        by_topic.setdefault(topic, []).append(partition)
+    parts = [struct.pack(">hi", 0, len(by_topic))]
+    for topic, numbers in by_topic.items():
+        name = topic.encode()
+        parts.append(
+            struct.pack(f">H{len(name)}sI{len(numbers)}i", len(name), name, len(numbers), *numbers)
+        )
+    return b"".join([*parts, struct.pack(">i", -1)])

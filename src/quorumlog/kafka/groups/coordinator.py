@@ -11,7 +11,8 @@ A group is loaded by its first request, and stays in memory while it has members
 Its changes are appended to the table in the step that makes them, and the answers wait for their
 commit. So a coordinator that was deposed can neither begin a generation nor give out partitions.
 
-``rebalance.Group`` has the rules of a group. :class:`LedGroup` connects one to its table, and
+``rebalance.Group`` has the rules of a classic group, and ``SeatedGroup`` those of a group that the
+node assigns. At most one of them has members. :class:`LedGroup` connects both to their table, and
 :class:`Coordinator` keeps all of them for the handlers of requests. A *generation* is the result of
 one rebalance. The keys of the members belong to a *lease* of the table, so they disappear when no
 coordinator renews it.
@@ -30,15 +31,21 @@ from quorumlog.broker.broker import Broker
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.table import AsyncTable
+from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError, UnknownTopic
 from quorumlog.groups.stores.shared import SharedGroup
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
+from quorumlog.kafka.groups.migration import ClassicMembers
 from quorumlog.kafka.groups.names import group_in, is_shared
-from quorumlog.kafka.groups.rebalance import Answer, Group, Joined, Member, Reply, Synced
+from quorumlog.kafka.groups.patterns import Patterns
+from quorumlog.kafka.groups.rebalance import Answer, Group, Identity, Joined, Member, Reply, Synced
+from quorumlog.kafka.groups.seated import JOINS, Heartbeat, SeatedGroup, Told
+from quorumlog.kafka.groups.seats import Seats
 from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.metadata.levels import LEVEL_0_4
+from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
@@ -60,6 +67,9 @@ from quorumlog.tables.server import TableServer
 _log = get_logger(__name__)
 
 T = TypeVar("T", Joined, Synced)
+
+ClassicGroup = Group | ClassicMembers
+"""What serves the requests of classic members."""
 
 LEASE_MS: Final = 60_000
 """Without a coordinator that renews their lease, the members are forgotten after this time."""
@@ -112,6 +122,7 @@ class LedGroup:
         port: ClusterTable,
         new_id: Callable[[str], str],
         shared: SharedGroup | None,
+        metadata: MetadataState,
     ) -> None:
         """``shared`` is the group's part of ``server``, or None if the whole table is its own."""
         self.topic_id = port._topic_id
@@ -128,9 +139,11 @@ class LedGroup:
         self._term = replica.term
         self._now_s = asyncio.get_running_loop().time
         self.group = Group(new_id, limits.INITIAL_DELAY_MS / 1000)
-        self._lease = stored.lease_of(replica.state, self.scope)
-        """The lease of the members, by its number in the rows, or 0. Its id in commands is greater
-        by ``_first_token``."""
+        self._seats = Seats(replica, metadata, self.scope)
+        """It has the lease of the members, by its number in the rows, or 0. The id of the lease in
+        commands is greater by ``_first_token``."""
+        self.seated = SeatedGroup(self._seats, self._now_s())
+        self._classic = ClassicMembers(self.seated, self._seats, self.group, new_id)
         self._granting = asyncio.Lock()
         self._is_closed = False
         one_term = _OneTerm(port, shared or server, lambda: self.is_current)
@@ -139,7 +152,7 @@ class LedGroup:
         """For each partition with commits in progress: the end of the last one."""
         stored.load(self.group, replica.state, self._now_s(), self.scope)
         # Keys of members that could not be loaded are deleted by the first change.
-        self._stored_version = -1 if self._lease and not self.group.members else 0
+        self._stored_version = -1 if self._seats.lease and not self.has_members else 0
         """The ``version`` of the group that the table has."""
 
     @property
@@ -148,25 +161,36 @@ class LedGroup:
         shared group has neither moved nor been deleted."""
         replica = self.replica
         is_leading = replica.term == replica.log.term == self._term
-        has_lease = not self._lease or self._lease in replica.state.leases
+        has_lease = not self._seats.lease or self._seats.lease in replica.state.leases
         is_here = self._shared is None or self._shared.created_revision == self._created_revision
         return is_leading and has_lease and is_here and not self._is_closed
 
+    @property
+    def has_members(self) -> bool:
+        return bool(self.group.members or self.seated.members)
+
     @contextmanager
-    def changing(self) -> Iterator[tuple[Group, float]]:
-        """Give the group and the time to a block without ``await``, and append its changes."""
+    def changing(self) -> Iterator[tuple[ClassicGroup, float]]:
+        """Give what serves classic members, and the time, to a block without ``await``. Append the
+        changes of the group."""
         if not self.is_current:
             raise _moved()
         try:
-            yield self.group, self._now_s()
+            yield self._classic if self.seated.members else self.group, self._now_s()
+        except BaseException as error:
+            if not isinstance(error, Refusal):
+                self.close()  # the table may have refused a change of ``seated``
+            raise
         finally:
-            if self._stored_version != self.group.version:
-                self._store()
+            if not self._is_closed:
+                self._classic.unseat_if_alone(self._now_s())
+                if self._stored_version != self.group.version:
+                    self._store()
 
     def _store(self) -> None:
         """Append the changes of the group to its table, without waiting for their commit."""
         replica = self.replica
-        writes = stored.writes(self.group, replica.state, self._lease, self.scope)
+        writes = stored.writes(self.group, replica.state, self._seats.lease, self.scope)
         changes = replica.new_changes()
         changes.begin()
         for key, value, lease in writes:
@@ -178,8 +202,9 @@ class LedGroup:
             self.close()
             raise
         self._stored_version = self.group.version
+        self._seats.forget_if_classic()
 
-    async def ask(self, kind: type[T], request: Callable[[Group, Reply, float], None]) -> T:
+    async def ask(self, kind: type[T], request: Callable[[ClassicGroup, Reply, float], None]) -> T:
         """Make a request that may wait for other members. Returns when its answer is durable.
 
         ``request`` gets the group, a function for the reply, and the time. The group may reply much
@@ -228,29 +253,75 @@ class LedGroup:
     async def join(self, member: Member, protocol_type: str, needs_id: bool) -> Joined:
         """Add a member, and wait for the end of the round. The first member gets the group its
         lease. With ``needs_id``, a new member is only given its id, and has to join again."""
-        async with self._granting:
-            if not self._lease:
-                grant = pb.Grant(ttl_ms=LEASE_MS)
-                command = pb.Command(request_id=self._new_id("").encode(), grant=grant)
-                self._lease = (await self._port.write(command)).lease - self._first_token
+        await self._grant()
 
-        def request(group: Group, reply: Reply, now_s: float) -> None:
+        def request(group: ClassicGroup, reply: Reply, now_s: float) -> None:
             # Native members that come later wait, because the assignor gives them nothing.
-            if not group.members and stored.native_members(self.replica.state, self.scope):
+            if not self.has_members and self._seats.has_natives():
                 raise Refusal(
                     Code.INCONSISTENT_GROUP_PROTOCOL,
-                    "the group has members that use quorumlog's client: stop them first",
+                    "the group has members that use quorumlog's client: stop them first, or set "
+                    "group.protocol=consumer",
                 )
             group.join(member, protocol_type, needs_id, reply, now_s)
 
         return await self.ask(Joined, request)
 
+    async def heartbeat(self, beat: Heartbeat) -> Told:
+        """Serve a member of the new protocol. Returns when the answer is durable."""
+        if beat.epoch == JOINS:
+            await self._grant()
+        with self.changing() as (_, now_s):
+            if beat.epoch == JOINS and not self.seated.members:
+                self.seated.check_join(beat)
+                self._classic.seat_all(now_s)
+                self._stored_version = self.group.version
+            if beat.epoch == JOINS and not beat.id:
+                beat = beat._replace(id=self._new_id(beat.client_id))
+            told = self.seated.heartbeat(beat, now_s)
+        await self.committed()
+        return told
+
+    def check_commit(
+        self, who: Identity, generation: int, sources: Collection[Source], *, is_transactional: bool
+    ) -> Callable[[AsyncTransaction[bytes]], AsyncTransaction[bytes]]:
+        """Raise Refusal unless a member may commit now. Returns a function that gives a transaction
+        the conditions under which that still holds."""
+        member_key = keys.KAFKA_MEMBER + who.id
+        with self.changing() as (_, now_s):
+            if self.seated.members:
+                member = self.seated.member(who)
+                if member.classic is None:
+                    self.seated.check_commit(member, generation, sources)
+                else:
+                    self._classic.check_commit(member, generation, sources, now_s)
+                revision = self._seats.revision_of(member)
+                return lambda transaction: transaction.if_revision(member_key, revision)
+            check = self.group.check_member if is_transactional else self.group.check_commit
+            check(who, generation, now_s)
+        value = b"%d" % generation
+        return lambda each: each.if_value(keys.KAFKA_GENERATION, value).if_present(member_key)
+
+    def expire(self) -> None:
+        """Remove the members whose time is over, and assign what is due."""
+        with self.changing() as (_, now_s):
+            self.group.expire(now_s)
+            self._classic.expire(now_s)
+            self.seated.expire(now_s)
+
+    async def _grant(self) -> None:
+        async with self._granting:
+            if not self._seats.lease:
+                grant = pb.Grant(ttl_ms=LEASE_MS)
+                command = pb.Command(request_id=self._new_id("").encode(), grant=grant)
+                self._seats.lease = (await self._port.write(command)).lease - self._first_token
+
     async def keep_lease(self) -> None:
         """Renew the lease of the members until this is cancelled."""
         while True:
-            if self._lease:
+            if self._seats.lease:
                 try:
-                    await self._port.write(pb.Command(renew=self._first_token + self._lease))
+                    await self._port.write(pb.Command(renew=self._first_token + self._seats.lease))
                 except InvariantViolation:
                     raise
                 except QuorumlogError:
@@ -277,6 +348,7 @@ class Coordinator:
         self._size_bytes = 0
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._tasks = Tasks()
+        self.patterns = Patterns(broker)
 
     @property
     def count(self) -> int:
@@ -423,7 +495,8 @@ class Coordinator:
         def new_id(client_id: str) -> str:
             return f"{_NOT_IN_IDS.sub('_', client_id)}-{origin}-{next(self._numbers)}"
 
-        led = self._groups[table] = LedGroup(server, self._port(table, topic_id), new_id, shared)
+        port, metadata = self._port(table, topic_id), self._broker.metadata
+        led = self._groups[table] = LedGroup(server, port, new_id, shared, metadata)
         self._tasks.start(self._run(table, led), "kafka-group")
         return led
 
@@ -456,12 +529,11 @@ class Coordinator:
         in memory."""
         if self._broker.tables.table(topic_of_table(table), ANY_TOPIC).replica is not led.replica:
             return False
-        with led.changing() as (group, now_s):
-            group.expire(now_s)
-        size_bytes = group.size_bytes
+        led.expire()
+        size_bytes = led.group.size_bytes + led.seated.size_bytes
         self._size_bytes += size_bytes - led.size_bytes
         led.size_bytes = size_bytes
-        return bool(led.users) or not group.is_idle
+        return bool(led.users or led.seated.members) or not led.group.is_idle
 
 
 async def _exists(shared: SharedGroup, replica: TableReplica) -> bool:

@@ -29,6 +29,20 @@ MAX_OWN_TABLES: Final = 50
 """While the cluster has fewer consumer groups with a table of their own, a new group gets one too.
 Later ones go to the shared table, and take no partition."""
 
+MAX_TOPICS: Final = 10_000
+"""That one member of the new protocol subscribes to, by names or by a pattern."""
+MAX_MEMBER_BYTES: Final = 512 * 1024
+"""Of the subscription of a member that the node assigns. Its state has to fit into one key."""
+MAX_PATTERN_BYTES: Final = 32 * 1024
+
+SESSION_MS: Final = 45_000
+"""Of a member of the new protocol, which cannot choose it."""
+HEARTBEAT_MS: Final = 1000
+MOVING_HEARTBEAT_MS: Final = 50
+"""While partitions move, so that the next owner learns of each soon after its release."""
+MAX_HEARTBEATS_S: Final = 200
+"""The members of a large group send heartbeats less often, to stay below this rate together."""
+
 INITIAL_DELAY_MS: Final = 500
 """An empty group waits this long for further members, so that consumers that start together share
 one rebalance. Kafka's 3 s would delay each test and each console consumer."""

@@ -32,6 +32,7 @@ from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits
 from quorumlog.kafka.groups.subscriptions import topics_in
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.protocol.kafka_assignments import CONSUMER
 
 
 class State(StrEnum):
@@ -148,6 +149,21 @@ class Group:
             if not is_stable:
                 self._rebalance(now_s)
 
+    def hand_over(self, now_s: float) -> None:
+        """Give up the members, which get seats (``migration.py``). The generation stays theirs."""
+        self.refuse_waiting(rebalancing(), now_s)
+        if not self.members:
+            self.generation += 1
+        self.members, self._heard_s, self._invited = {}, {}, {}
+        self.state, self._gathers_until_s = State.EMPTY, None
+        self.protocol_type, self.protocol, self.leader = CONSUMER, "", ""
+
+    def take_over(self, members: list[Member], now_s: float) -> None:
+        """Continue with members that had seats. They rebalance with their own assignor."""
+        self.protocol = min(common_protocols(members), default="")
+        self.resume(members, False, now_s)
+        self.version += 1
+
     @property
     def is_idle(self) -> bool:
         return not (self.members or self._invited)
@@ -220,14 +236,14 @@ class Group:
         if is_other_type or expected_name not in (None, self.protocol):
             raise Refusal(Code.INCONSISTENT_GROUP_PROTOCOL, f"the protocol is {self.protocol!r}")
         if self.state is State.JOINING:
-            raise _rebalancing()
+            raise rebalancing()
         if self.state is State.STABLE:
             reply(self._synced(member))
             return
         if who.id != self.leader:
             self._wait(who.id, reply)
             return
-        _check_size("assignments", sum(map(len, assignments.values())))
+        check_size("assignments", sum(map(len, assignments.values())))
         self._wait(who.id, reply)
         for receiver in self.members.values():
             receiver.assignment = assignments.get(receiver.id, b"")
@@ -238,13 +254,13 @@ class Group:
     def heartbeat(self, who: Identity, generation: int, now_s: float) -> None:
         self._current(who, generation, now_s)
         if self.state is State.JOINING:
-            raise _rebalancing()
+            raise rebalancing()
 
     def check_commit(self, who: Identity, generation: int, now_s: float) -> None:
         """A member may commit until it joins again, but not before it has its new assignment."""
         self._current(who, generation, now_s)
         if self.state is State.SYNCING:
-            raise _rebalancing()
+            raise rebalancing()
 
     def check_member(self, who: Identity, generation: int, now_s: float) -> None:
         """As in Kafka, a transaction may commit for a member also during a rebalance."""
@@ -295,7 +311,7 @@ class Group:
         if member is not None and who.instance in (None, member.instance):
             return member
         if self._static(who.instance) is not None:
-            raise _fenced(who.instance)
+            raise fenced(who.instance)
         raise unknown_member()
 
     def _current(self, who: Identity, generation: int, now_s: float) -> Member:
@@ -327,11 +343,11 @@ class Group:
             raise Refusal(
                 Code.GROUP_MAX_SIZE_REACHED, f"a group can have {limits.MAX_MEMBERS} members"
             )
-        _check_size(
+        check_size(
             "subscriptions", sum(subscriber.subscription_bytes for subscriber in (member, *others))
         )
         is_other_type = self.members and protocol_type != self.protocol_type
-        if is_other_type or not _common_protocols([member, *others]):
+        if is_other_type or not common_protocols([member, *others]):
             raise Refusal(
                 Code.INCONSISTENT_GROUP_PROTOCOL, "the other members have none of these protocols"
             )
@@ -353,7 +369,7 @@ class Group:
     def _replace(self, known: Member, member: Member) -> None:
         member.assignment = known.assignment
         if known.id != member.id:
-            self._forget(known.id, _fenced(known.instance))
+            self._forget(known.id, fenced(known.instance))
             self.leader = member.id if self.leader == known.id else self.leader
             self.version += 1
 
@@ -381,7 +397,7 @@ class Group:
     def _wait(self, id: str, reply: Reply) -> None:
         """Keep a reply until the round ends. An earlier request of the same member is refused."""
         if (earlier := self._waiting.get(id)) is not None:
-            earlier(_rebalancing())
+            earlier(rebalancing())
         self._waiting[id] = reply
 
     def _begin_round(self, state: State, now_s: float) -> None:
@@ -397,7 +413,7 @@ class Group:
 
     def _rebalance(self, now_s: float) -> None:
         if self.state is not State.JOINING:
-            self.refuse_waiting(_rebalancing(), now_s)
+            self.refuse_waiting(rebalancing(), now_s)
             self._begin_round(State.JOINING, now_s)
 
     def _end_joining_if_complete(self, now_s: float) -> None:
@@ -409,7 +425,7 @@ class Group:
         """End the first round: choose the protocol and the leader, and begin the
         next generation."""
         self._gathers_until_s = None
-        common = _common_protocols(list(self.members.values()))
+        common = common_protocols(list(self.members.values()))
         # Each member votes for the first of its protocols that all members have.
         votes = Counter(
             next(name for name in member.protocols if name in common)
@@ -461,7 +477,7 @@ def unknown_member() -> Refusal:
     return Refusal(Code.UNKNOWN_MEMBER_ID, "the group does not have this member: join again")
 
 
-def _check_size(what: str, size_bytes: int) -> None:
+def check_size(what: str, size_bytes: int) -> None:
     if size_bytes > limits.MAX_GROUP_BYTES:
         raise Refusal(
             Code.GROUP_MAX_SIZE_REACHED,
@@ -470,13 +486,13 @@ def _check_size(what: str, size_bytes: int) -> None:
         )
 
 
-def _common_protocols(members: list[Member]) -> set[str]:
+def common_protocols(members: list[Member]) -> set[str]:
     return set(members[0].protocols).intersection(*(member.protocols for member in members))
 
 
-def _rebalancing() -> Refusal:
+def rebalancing() -> Refusal:
     return Refusal(Code.REBALANCE_IN_PROGRESS, "the group is rebalancing: join again")
 
 
-def _fenced(instance: str | None) -> Refusal:
+def fenced(instance: str | None) -> Refusal:
     return Refusal(Code.FENCED_INSTANCE_ID, f"a later member has the name {instance!r}")

@@ -17,6 +17,8 @@ The coordinator appends :func:`writes` after each change, and the next coordinat
 - ``KAFKA_MEMBER`` and an id: one member, in the form of the *native* members of quorumlog's client,
   so that the same tools show both kinds.
 
+A group that the node assigns has other values in the last two (``seats.py``).
+
 In the shared table, each key begins with the group's ``scope``.
 """
 
@@ -117,7 +119,7 @@ def _resume(group: Group, value: bytes, now_s: float) -> None:
     value that makes no sense is ignored."""
     try:
         tree = json.loads(value)
-        members = [_member(member) for member in tree["members"]]
+        members = [member_of(member) for member in tree["members"]]
         protocol = str(tree["protocol"])
         leader = str(tree["leader"])
         is_stable = tree["stable"]
@@ -132,7 +134,7 @@ def _resume(group: Group, value: bytes, now_s: float) -> None:
         group.resume(members, is_stable, now_s)
 
 
-def _member(tree: Any) -> Member:
+def member_of(tree: Any) -> Member:
     return Member(
         str(tree["id"]),
         None if tree["instance"] is None else str(tree["instance"]),
@@ -145,6 +147,19 @@ def _member(tree: Any) -> Member:
     )
 
 
+def member_tree(member: Member) -> dict[str, object]:
+    return {
+        "id": member.id,
+        "instance": member.instance,
+        "client_id": member.client_id,
+        "host": member.host,
+        "session_ms": member.session_ms,
+        "rebalance_ms": member.rebalance_ms,
+        "protocols": {name: b64encode(data).decode() for name, data in member.protocols.items()},
+        "assignment": b64encode(member.assignment).decode(),
+    }
+
+
 def writes(group: Group, state: TableState, lease: int, scope: str = "") -> list[Write]:
     """Return the changes after which the table's ``state`` shows ``group``."""
     wanted = [
@@ -153,6 +168,8 @@ def writes(group: Group, state: TableState, lease: int, scope: str = "") -> list
         Write(keys.KAFKA_MEMBERS, _encode(group) if group.members else None, lease),
         *(Write(key, value, lease) for key, value in _shown(group)),
     ]
+    if group.members:
+        wanted.append(Write(keys.KAFKA_SEATED, None))
     wanted = [write._replace(key=scope + write.key) for write in wanted]
     kept = {write.key for write in wanted}
     members = rows_of(state, scope + keys.KAFKA_MEMBER)
@@ -177,21 +194,7 @@ def _encode(group: Group) -> bytes:
         "protocol": group.protocol,
         "leader": group.leader,
         "stable": group.state is State.STABLE,
-        "members": [
-            {
-                "id": member.id,
-                "instance": member.instance,
-                "client_id": member.client_id,
-                "host": member.host,
-                "session_ms": member.session_ms,
-                "rebalance_ms": member.rebalance_ms,
-                "protocols": {
-                    name: b64encode(data).decode() for name, data in member.protocols.items()
-                },
-                "assignment": b64encode(member.assignment).decode(),
-            }
-            for member in group.members.values()
-        ],
+        "members": [member_tree(member) for member in group.members.values()],
     }
     value = json.dumps(tree, separators=(",", ":")).encode()
     # The members of such a large group join again at the next coordinator.

@@ -22,11 +22,18 @@ _FAILS_WHEN_CUT_OFF: Final = 2
 """KafkaJS asks with this version, and tries its next bootstrap address only if that fails. Other
 clients move on when Metadata fails, and some would take a failure here for a very old broker."""
 
-_FEATURE: Final = "transaction.version"
-_SUPPORTED: Final = [SupportedFeatureKey(name=_FEATURE, min_version=1, max_version=2)]
-_FINALIZED: Final = [FinalizedFeatureKey(name=_FEATURE, min_version_level=2, max_version_level=2)]
-"""By this, a client knows that it may use a new epoch for each transaction (KIP-890). It does not
-depend on the feature level, so a client that has connected before that was raised knows it too."""
+_FEATURES: Final = {"group.version": 1, "transaction.version": 2}
+"""By these, a client knows that it may use the new group protocol (KIP-848), and a new epoch for
+each transaction (KIP-890). They do not depend on the feature level, so a client that has connected
+before that was raised knows them too."""
+_SUPPORTED: Final = [
+    SupportedFeatureKey(name=name, min_version=1, max_version=highest)
+    for name, highest in _FEATURES.items()
+]
+_FINALIZED: Final = [
+    FinalizedFeatureKey(name=name, min_version_level=highest, max_version_level=highest)
+    for name, highest in _FEATURES.items()
+]
 
 
 def api_for(others: Sequence[AnyApi]) -> AnyApi:

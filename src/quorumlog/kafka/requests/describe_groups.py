@@ -66,8 +66,8 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
     if led is None:
         return _missing(call, name)
     # Nothing changes here. ``changing`` checks that this node is still the coordinator.
-    with led.changing() as (group, _):
-        return _described(name, group, stored.native_members(led.replica.state, led.scope))
+    with led.changing():
+        return _described(name, led.group, stored.native_members(led.replica.state, led.scope))
 
 
 async def _read(call: Call, name: str, table_name: str) -> DescribedGroup:

@@ -1,9 +1,10 @@
 """OffsetCommit: stores how far a consumer group has read partitions.
 
 A member commits with its *generation*, the number of the group's last rebalance. The write has that
-generation as a condition, so a member that has lost its partitions cannot move their positions. An
-*outsider* commits without a generation: a tool that resets a group, or a consumer that chooses its
-own partitions. It may commit only while the group has no members.
+generation as a condition, so a member that has lost its partitions cannot move their positions. In
+the new protocol, the member's epoch takes its place (``kafka/groups/seated.py``). An *outsider*
+commits without a generation: a tool that resets a group, or a consumer that chooses its own
+partitions. It may commit only while the group has no members.
 
 The positions and the members are keys in the group's *table*, a replicated key-value store. The
 node that leads the table is the *coordinator*. There, ``led`` is the group in memory. A ``Source``
@@ -15,6 +16,7 @@ number. So if the network delivers it late, and the end of its connection even l
 the second one, as in Kafka.
 """
 
+from contextlib import suppress
 from typing import Final
 
 from quorumlog.coordination.transactions import AsyncTransaction
@@ -36,9 +38,10 @@ from quorumlog.kafka.wire.messages.offset_commit import (
     OffsetCommitResponseTopic,
 )
 from quorumlog.permissions.rules import WRITE
-from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 
+_HAS_EPOCHS_FROM: Final = 9
+_ATTEMPTS: Final = 5
 _ARRIVAL_S: Final = 2.0
 """The limit for reading the stored positions when a commit arrives. It is far less than the time
 after which a client gives a request up, and sends a later one."""
@@ -64,7 +67,7 @@ async def _is_from_outsider(call: Call, table: str, request: OffsetCommitRequest
         return True
     # Kafka ignores the member id of a commit without a generation if the group is empty.
     led = await call.node.groups.find(table)
-    return led is None or not led.group.members
+    return led is None or not led.has_members
 
 
 async def _store_for_member(
@@ -73,22 +76,26 @@ async def _store_for_member(
     led = await calls.group_of_member(call, table)
     who = Identity(request.member_id, request.group_instance_id or None)
     generation = request.generation_id_or_member_epoch
-    with led.changing() as (group, now_s):
-        group.check_commit(who, generation, now_s)
+    known = led.seated.members.get(who.id)
+    if known is not None and known.classic is None and call.version < _HAS_EPOCHS_FROM:
+        raise Refusal(Code.UNSUPPORTED_VERSION, "a member with an epoch must commit with version 9")
 
     def begin() -> AsyncTransaction[bytes]:
         """Return a transaction with the conditions, to which ``write`` adds the positions."""
         calls.check_connected(call)
-        # The group may rebalance while this commit waits.
-        transaction = led.table.transaction().if_value(keys.KAFKA_GENERATION, b"%d" % generation)
-        return transaction.if_present(keys.KAFKA_MEMBER + who.id)
+        return guarded(led.table.transaction())
 
-    try:
-        async with led.in_order(commits):
-            positions = calls.positions_in(call, table, led.topic_id)
-            await positions.write(commits, begin, by_member=True)
-    except ComparisonFailed as error:
-        raise Refusal(Code.ILLEGAL_GENERATION, f"generation {generation} has ended") from error
+    guarded = led.check_commit(who, generation, commits, is_transactional=False)
+    async with led.in_order(commits):
+        for _ in range(_ATTEMPTS):
+            with suppress(ComparisonFailed):
+                positions = calls.positions_in(call, table, led.topic_id)
+                return await positions.write(commits, begin, by_member=True)
+            if not led.seated.members:
+                raise Refusal(Code.ILLEGAL_GENERATION, f"generation {generation} has ended")
+            # The member has changed while this commit waited, but may still have these partitions.
+            guarded = led.check_commit(who, generation, commits, is_transactional=False)
+    raise Refusal(Code.COORDINATOR_LOAD_IN_PROGRESS, "the member's assignment keeps changing")
 
 
 async def _store_for_outsider(call: Call, table: str, commits: dict[Source, Commit]) -> None:

@@ -26,6 +26,7 @@ from quorumlog.kafka.groups.positions import Commit, Positions
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.offset_fetch import (
     OffsetFetchRequest,
+    OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
     OffsetFetchResponse,
@@ -62,6 +63,7 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
     calls.check_group_count(len(request.groups))
     _check_count([group.topics for group in request.groups])
     response = OffsetFetchResponse()
+    members = {group.group_id: group for group in request.groups}
     size_bytes = 0
     for group, topics in _groups_in(request).items():
         await defer_if_long(Work.READ)
@@ -70,6 +72,7 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
             response.groups.append(OffsetFetchResponseGroup(group_id=group, error_code=code))
             continue
         try:
+            await _check_member(call, members[group])
             results = await _of_group(call, group, topics, request.require_stable)
             entry = _group_entry(group, results)
             size_bytes += _size_of(results)
@@ -77,6 +80,14 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
             entry = OffsetFetchResponseGroup(group_id=group, error_code=calls.failed(call, error))
         response.groups.append(entry)
     return response
+
+
+async def _check_member(call: Call, asked: OffsetFetchRequestGroup) -> None:
+    """From version 9 on, a member of the new protocol names itself, and asks its coordinator."""
+    if asked.member_id and asked.member_epoch >= 0:
+        led = await call.node.groups.find(await calls.checked_table(call, READ, asked.group_id))
+        if led is not None and led.seated.members:
+            led.seated.check_fetch(asked.member_id, asked.member_epoch)
 
 
 def _size_of(results: _Results) -> int:

@@ -10,8 +10,9 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups.calls import checked_table_of_members, group_of_member
+from quorumlog.kafka.groups.coordinator import ClassicGroup
 from quorumlog.kafka.groups.names import group_code
-from quorumlog.kafka.groups.rebalance import Group, Identity, Reply, Synced
+from quorumlog.kafka.groups.rebalance import Identity, Reply, Synced
 from quorumlog.kafka.wire.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 
@@ -24,7 +25,7 @@ async def _handle(call: Call, request: SyncGroupRequest) -> SyncGroupResponse:
     }
     call.node.groups.check_room(sum(map(len, assignments.values())))
 
-    def sync(group: Group, reply: Reply, now_s: float) -> None:
+    def sync(group: ClassicGroup, reply: Reply, now_s: float) -> None:
         group.sync(who, request.generation_id, protocol, assignments, reply, now_s)
 
     async with call.peer.closing.interrupts():

@@ -9,7 +9,7 @@ that is in the group's present generation (KIP-447). As in Kafka, a request with
 taken even while the group has members, but not while they are native ones.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from quorumlog.client.groups.joining import position_key
@@ -94,7 +94,7 @@ async def _store(
         if guard.ended_revision > confirmed.after_revision:
             raise Refusal(Code.INVALID_TXN_STATE, "the transaction has ended")
         calls.check_connected(call)
-        _check_member(led, request)
+        _check_member(led, request, commits)
         transaction = TransactionKey(sender.id, confirmed.after_revision)
         state = led.replica.state
         _append(led, pending_offsets.rows_for(table, state, led.scope, transaction, pending))
@@ -123,15 +123,23 @@ async def _pending(
     }
 
 
-def _check_member(led: LedGroup, request: TxnOffsetCommitRequest) -> None:
+def _check_member(
+    led: LedGroup, request: TxnOffsetCommitRequest, sources: Collection[Source]
+) -> None:
     """Raise Refusal unless the sender may commit, and this node still coordinates the group."""
     generation = request.generation_id_or_member_epoch
     who = Identity(request.member_id, request.group_instance_id or None)
-    with led.changing() as (group, now_s):
-        names_member = bool(who.id or who.instance)
-        if generation >= 0 or (names_member and group.members):
-            group.check_member(who, generation, now_s)
-        elif not group.members and stored.native_members(led.replica.state, led.scope):
+    if generation >= 0 or ((who.id or who.instance) and led.has_members):
+        try:
+            led.check_commit(who, generation, sources, is_transactional=True)
+        except Refusal as refusal:
+            if refusal.code is not Code.STALE_MEMBER_EPOCH:
+                raise
+            # Producers do not know that code.
+            raise Refusal(Code.ILLEGAL_GENERATION, str(refusal)) from None
+        return
+    with led.changing():
+        if not led.group.members and stored.native_members(led.replica.state, led.scope):
             raise unknown_member()
 
 

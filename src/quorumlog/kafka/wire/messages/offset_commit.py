@@ -63,7 +63,7 @@ class OffsetCommitRequest:
     KEY: ClassVar[int] = 8
     NAME: ClassVar[str] = "OffsetCommit"
     MIN_VERSION: ClassVar[int] = 2
-    MAX_VERSION: ClassVar[int] = 8
+    MAX_VERSION: ClassVar[int] = 9
     FIRST_FLEXIBLE: ClassVar[int] = 8
 
     group_id: str = ""

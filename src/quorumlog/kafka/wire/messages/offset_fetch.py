@@ -8,11 +8,11 @@ from typing import ClassVar, Final, Self
 
 from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
+_I32: Final = Struct(">i")
 _BOOL: Final = Struct(">?")
 _I32_I64_I32: Final = Struct(">iqi")
 _I32_I64: Final = Struct(">iq")
 _I16: Final = Struct(">h")
-_I32: Final = Struct(">i")
 
 
 @dataclass(slots=True)
@@ -54,14 +54,24 @@ class OffsetFetchRequestTopics:
 class OffsetFetchRequestGroup:
     group_id: str = ""
     """From version 8."""
+    member_id: str | None = None
+    """From version 9."""
+    member_epoch: int = -1
+    """From version 9."""
     topics: list[OffsetFetchRequestTopics] | None = field(default_factory=list)
     """From version 8."""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
         self = object.__new__(cls)
+        self.member_id = None
+        self.member_epoch = -1
         flexible = True
         self.group_id = reader.string(flexible)
+        if version >= 9:
+            self.member_id = reader.nullable_string(flexible)
+        if version >= 9:
+            self.member_epoch = reader.unpack(_I32)[0]
         elements = reader.nullable_array(flexible)
         self.topics = (
             None
@@ -77,7 +87,7 @@ class OffsetFetchRequest:
     KEY: ClassVar[int] = 9
     NAME: ClassVar[str] = "OffsetFetch"
     MIN_VERSION: ClassVar[int] = 1
-    MAX_VERSION: ClassVar[int] = 8
+    MAX_VERSION: ClassVar[int] = 9
     FIRST_FLEXIBLE: ClassVar[int] = 6
 
     group_id: str = ""
