@@ -70,6 +70,7 @@ VERSIONS = {
     "DescribeTransactions": (0, 0),
     "ListTransactions": (0, 1),
     "ConsumerGroupHeartbeat": (0, 1),
+    "ConsumerGroupDescribe": (0, 1),
     "DescribeTopicPartitions": (0, 0),
 }
 """The lowest and the highest version of each request."""
@@ -231,6 +232,7 @@ class _Module:
         self._first_flexible = NEVER if flexible == "none" else int(flexible.removesuffix("+"))
         self._layouts: dict[str, str] = {}
         self._classes: dict[str, list[str]] = {}
+        self._structures: set[tuple[str, tuple[Field, ...], bool]] = set()
 
     def source(self) -> str:
         for spec in (self._request, self._response):
@@ -262,6 +264,9 @@ class _Module:
         reads: bool,
         is_row: bool = False,
     ) -> None:
+        if (name, fields, reads) in self._structures:
+            return  # a common structure, which another field has too
+        self._structures.add((name, fields, reads))
         fields = tuple(replace(each, form=AS_BYTES.get((self._api, each.type))) for each in fields)
         if not reads:
             fields = tuple(map(self._in_response, fields))

@@ -184,3 +184,11 @@ async def describe(wire, group="g"):
 async def listed(wire):
     response = await wire.call(schema("list_groups", 4).ListGroupsRequest(states_filter=()))
     return {each.group_id: each.group_state for each in response.groups}
+
+
+async def describe_new(wire, group="g"):
+    pb = schema("consumer_group_describe", 1)
+    request = pb.ConsumerGroupDescribeRequest(
+        group_ids=(group,), include_authorized_operations=False
+    )
+    return (await wire.call(request)).groups[0]

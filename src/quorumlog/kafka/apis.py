@@ -14,6 +14,7 @@ from quorumlog.kafka.requests import (
     alter_partition_reassignments,
     alter_user_scram_credentials,
     api_versions,
+    consumer_group_describe,
     consumer_group_heartbeat,
     create_acls,
     create_partitions,
@@ -111,6 +112,7 @@ _SERVED: Final[list[AnyApi]] = [
     list_groups.API,
     delete_groups.API,
     consumer_group_heartbeat.API,
+    consumer_group_describe.API,
 ]
 
 APIS: Final = {api.request.KEY: api for api in (api_versions.api_for(_SERVED), *_SERVED)}

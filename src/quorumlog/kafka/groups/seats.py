@@ -270,10 +270,7 @@ class Seats:
         return {topic: layout for topic in topics if (layout := self._layout(topic)) is not None}
 
     def _layout(self, topic: str) -> Layout | None:
-        metadata = self._metadata
-        if not metadata.has_topic(topic) or metadata.topic(topic).config.table:
-            return None
-        return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
+        return layout_of(self._metadata, topic)
 
     def _native_keys(self) -> list[tuple[str, int]]:
         kafka = self._scope + keys.KAFKA_MEMBER
@@ -298,6 +295,13 @@ class Seats:
                 changes.begin()
             changes.write(key, value, lease=lease)
         replica.append(changes)
+
+
+def layout_of(metadata: MetadataState, topic: str) -> Layout | None:
+    """None: Kafka's clients know no such topic."""
+    if not metadata.has_topic(topic) or metadata.topic(topic).config.table:
+        return None
+    return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
 
 
 def encode(member: SeatedMember) -> bytes:

@@ -5,6 +5,7 @@ group's table. The coordinator answers from memory. Any other node reads the tab
 
 *Native* members, which use quorumlog's client, are shown as the members of a stable group without
 assignments. A group that does not exist has the state "Dead". From version 6 on, it is an error.
+As in Kafka, so has a group of the new protocol, for which there is ConsumerGroupDescribe.
 
 The state "Empty" means that the table exists and the group has no members. If a group has members
 of Kafka's protocol, only those are shown. ``API`` declares the request: ``_handle`` answers it, and
@@ -16,7 +17,7 @@ from typing import Final
 from quorumlog.errors import NotLeader, QuorumlogError
 from quorumlog.kafka import authorized
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.groups import calls, stored
+from quorumlog.kafka.groups import calls, overview, stored
 from quorumlog.kafka.groups.names import group_code, is_shared, missing_group
 from quorumlog.kafka.groups.rebalance import Group, State
 from quorumlog.kafka.lookups import reading_within
@@ -35,6 +36,7 @@ from quorumlog.runtime.scheduler import Work, defer_if_long
 
 _MISSING: Final = "Dead"
 _MISSING_IS_ERROR_FROM: Final = 6
+_NOT_CLASSIC: Final = "the group is not a classic group: use ConsumerGroupDescribe"
 _MAX_SHOWN_CHARACTERS: Final = 255
 
 
@@ -65,6 +67,8 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
         return await _read(call, name, await groups.confirmed(table))
     if led is None:
         return _missing(call, name)
+    if overview.is_seated(led.replica.state, led.scope):
+        return _missing(call, name, _NOT_CLASSIC)
     # Nothing changes here. ``changing`` checks that this node is still the coordinator.
     with led.changing():
         return _described(name, led.group, stored.native_members(led.replica.state, led.scope))
@@ -76,14 +80,16 @@ async def _read(call: Call, name: str, table_name: str) -> DescribedGroup:
     async with reading_within():
         if is_shared(table_name) and await table.get(keys.SHARED_ID) is None:
             return _missing(call, name)
+        if await overview.fetch_is_seated(table):
+            return _missing(call, name, _NOT_CLASSIC)
         return _described(name, *await stored.fetch(table))
 
 
-def _missing(call: Call, name: str) -> DescribedGroup:
+def _missing(call: Call, name: str, reason: str = "") -> DescribedGroup:
     described = DescribedGroup(group_id=name, group_state=_MISSING)
     if call.version >= _MISSING_IS_ERROR_FROM:
         described.error_code = Code.GROUP_ID_NOT_FOUND
-        described.error_message = str(missing_group())
+        described.error_message = reason or str(missing_group())
     return described
 
 

@@ -2,8 +2,8 @@
 
 An admin client asks every broker, and joins the lists. So a node lists only the groups whose tables
 it leads, and each group appears once. Groups that the caller may not describe are left out. The
-request may name the states that it wants, such as "Stable" or "Empty", and the types. All groups
-have the type "classic".
+request may name the states that it wants, such as "Stable" or "Empty", and the types: "consumer"
+for the new group protocol, and "classic" for all other groups.
 
 The state of a group is in a *table*, which is a topic whose name is ``GROUP_TABLE`` and the name of
 the group. The node that leads this table is the group's coordinator. The leader of the *shared
@@ -17,7 +17,7 @@ from quorumlog.access.denials import UNDENIED
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError
 from quorumlog.groups.control import scopes_of
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.groups import stored
+from quorumlog.kafka.groups import overview, stored
 from quorumlog.kafka.groups.calls import describing
 from quorumlog.kafka.groups.names import group_in
 from quorumlog.kafka.wire.codes import Code
@@ -27,18 +27,18 @@ from quorumlog.kafka.wire.messages.list_groups import (
     ListGroupsResponse,
 )
 from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GROUP, resource_of
+from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.runtime.scheduler import Work, defer_if_long
 from quorumlog.tables.state import TableState
 
 _CLASSIC: Final = "classic"
+_NEW: Final = "consumer"
 
 
 async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
     types = {name.strip().lower() for name in request.types_filter}
-    if types and _CLASSIC not in types:
-        return ListGroupsResponse()
     wanted = {state.strip().lower() for state in request.states_filter}
     listed = []
     for topic in call.node.broker.metadata.topics():
@@ -53,9 +53,11 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
                 listed.append(_listed(call, topic.name, replica.state, scope=""))
             elif topic.name == SHARED_GROUPS and topic.config.table:
                 listed += await _shared(call)
-    return ListGroupsResponse(
-        groups=[group for group in listed if not wanted or group.group_state.lower() in wanted]
-    )
+    if types:
+        listed = [group for group in listed if group.group_type in types]
+    if wanted:
+        listed = [group for group in listed if group.group_state.lower() in wanted]
+    return ListGroupsResponse(groups=listed)
 
 
 async def _shared(call: Call) -> list[ListedGroup]:
@@ -82,6 +84,9 @@ def _is_visible(call: Call, group: str) -> bool:
 
 
 def _listed(call: Call, table: str, state: TableState, scope: str) -> ListedGroup:
+    if overview.is_seated(state, scope):
+        seen = overview.read(state, scope, call.node.broker.metadata)
+        return ListedGroup(group_in(table), CONSUMER, seen.state.value, _NEW)
     led = call.node.groups.loaded(table)
     stage, protocol_type = stored.summary(state, None if led is None else led.group, scope)
     return ListedGroup(
