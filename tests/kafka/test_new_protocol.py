@@ -17,7 +17,7 @@ from support.kafka_groups import (
     NewMember,
     commit,
     committed,
-    describe,
+    describe_new,
     heartbeat,
     leave,
     wire_to,
@@ -302,7 +302,7 @@ async def test_a_classic_member_joins_and_leaves_a_group_of_the_new_protocol(wir
     await settle(new)
     assert new.partitions == ALL
     await new.beat(epoch=-1)
-    assert (await describe(wire)).group_state == "Empty"
+    assert (await describe_new(wire)).group_state == "Empty"
 
 
 @on_one_node
