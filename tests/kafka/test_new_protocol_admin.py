@@ -1,11 +1,17 @@
 """What Kafka's admin clients see and do in groups of the new protocol. In virtual time."""
 
+import asyncio
+from datetime import timedelta
+
 import pytest
 
+from quorumlog.kafka.groups.timing import HEARTBEAT, SESSION
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.protocol import group_keys as keys
 from support.coordinators import in_cluster
 from support.kafka_groups import (
     NewMember,
+    alter_settings,
     become_member,
     commit,
     delete,
@@ -13,12 +19,16 @@ from support.kafka_groups import (
     describe,
     describe_new,
     leave,
+    settings_of,
     wire_to,
 )
 from support.kafka_wire import schema
 from tests.kafka.test_new_protocol import ALL, ClassicMember, joined, on_one_node, settle
 
 pytestmark = pytest.mark.usefixtures("either_store")
+
+DEFAULT, GIVEN = 5, 8
+"""The sources of a setting."""
 
 
 def numbers(assignment):
@@ -156,3 +166,66 @@ async def test_an_operator_removes_members_by_their_instance_or_id(wire, client)
     assert [each.error_code for each in response.members] == [0, 0, Code.UNKNOWN_MEMBER_ID]
     await settle(c)
     assert (c.partitions, await b.beat()) == (ALL, Code.UNKNOWN_MEMBER_ID)
+
+
+# -- settings --------------------------------------------------------------------------------------
+
+
+@on_one_node
+async def test_the_settings_of_a_group_apply_to_its_later_members(wire, client):
+    assert await settings_of(wire) == {SESSION: ("45000", DEFAULT), HEARTBEAT: ("1000", DEFAULT)}
+    assert await alter_settings(wire, {SESSION: None}) == Code.NONE
+    assert await alter_settings(wire, {SESSION: "6000"}, validate_only=True) == Code.NONE
+    assert await listed(wire) == {}
+    assert await alter_settings(wire, {SESSION: "6000", HEARTBEAT: " 500"}) == Code.NONE
+    assert await settings_of(wire) == {SESSION: ("6000", GIVEN), HEARTBEAT: ("500", GIVEN)}
+    (a,) = await joined(wire, "a")
+    assert a.interval == timedelta(milliseconds=500)
+    await asyncio.sleep(5)
+    assert await a.beat() == Code.NONE
+    await asyncio.sleep(6.5)
+    assert await a.beat() == Code.UNKNOWN_MEMBER_ID
+    assert await alter_settings(wire, {SESSION: None}) == Code.NONE
+    assert await settings_of(wire) == {SESSION: ("45000", DEFAULT), HEARTBEAT: ("500", GIVEN)}
+
+
+@on_one_node
+async def test_a_shorter_session_begins_with_the_next_heartbeat(wire, client):
+    assert await alter_settings(wire, {HEARTBEAT: "15000"}) == Code.NONE
+    (a,) = await joined(wire, "a")
+    assert await alter_settings(wire, {SESSION: "2000", HEARTBEAT: "100"}) == Code.NONE
+    await asyncio.sleep(15)
+    assert (await a.beat(), a.interval) == (Code.NONE, timedelta(milliseconds=100))
+    await asyncio.sleep(3)
+    assert await a.beat() == Code.UNKNOWN_MEMBER_ID
+
+
+@on_one_node
+async def test_invalid_settings_are_refused_or_ignored(wire, client):
+    assert await alter_settings(wire, {SESSION: "5000"}) == Code.NONE
+    for values in (
+        {SESSION: "60001"},
+        {SESSION: "-1"},
+        {SESSION: "soon"},
+        {HEARTBEAT: "49"},
+        {HEARTBEAT: "5000"},
+        {"share.session.timeout.ms": "50000"},
+    ):
+        assert await alter_settings(wire, values) == Code.INVALID_CONFIG
+    assert await settings_of(wire) == {SESSION: ("5000", GIVEN), HEARTBEAT: ("1000", DEFAULT)}
+    _, table = await client.group("g")._table()
+    await table.put(keys.KAFKA_SETTING + HEARTBEAT, b"0")
+    (a,) = await joined(wire, "a")
+    assert a.interval == timedelta(seconds=1)
+
+
+def test_each_node_reads_and_changes_the_settings():
+    async def scenario(cluster, client):
+        before = "45000", DEFAULT
+        for number, node in enumerate(cluster.nodes.values()):
+            async with wire_to(cluster, node) as wire:
+                assert (await settings_of(wire))[SESSION] == before
+                before = f"{number + 5}000", GIVEN
+                assert await alter_settings(wire, {SESSION: before[0]}) == Code.NONE
+
+    in_cluster(scenario)

@@ -192,3 +192,30 @@ async def describe_new(wire, group="g"):
         group_ids=(group,), include_authorized_operations=False
     )
     return (await wire.call(request)).groups[0]
+
+
+GROUP_RESOURCE = 32
+
+
+async def alter_settings(wire, values, group="g", validate_only=False):
+    """None as a value deletes the setting."""
+    pb = schema("incremental_alter_configs", 1)
+    configs = tuple(
+        pb.AlterableConfig(name=name, config_operation=int(value is None), value=value)
+        for name, value in values.items()
+    )
+    resource = pb.AlterConfigsResource(
+        resource_type=GROUP_RESOURCE, resource_name=group, configs=configs
+    )
+    request = pb.IncrementalAlterConfigsRequest(resources=(resource,), validate_only=validate_only)
+    return (await wire.call(request)).responses[0].error_code
+
+
+async def settings_of(wire, group="g"):
+    """The value and the source of each, or the code of an error."""
+    pb = schema("describe_configs", 4)
+    resource = pb.DescribeConfigsResource(
+        resource_type=GROUP_RESOURCE, resource_name=group, configuration_keys=None
+    )
+    (result,) = (await wire.call(pb.DescribeConfigsRequest(resources=(resource,)))).results
+    return result.error_code or {it.name: (it.value, it.config_source) for it in result.configs}

@@ -30,6 +30,7 @@ from quorumlog.errors import (
 from quorumlog.kafka.call import CALL_TIMEOUT_S, Call
 from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.errors import Refusal
+from quorumlog.kafka.settings import of_groups
 from quorumlog.kafka.settings.changing import Change, Edit, Operation, change_of
 from quorumlog.kafka.settings.shown import Resource
 from quorumlog.kafka.wire.codes import Code
@@ -167,8 +168,8 @@ async def alter_settings(
     validate_only: bool,
     resets_others: bool = False,
 ) -> None:
-    """Change the settings of one topic. With ``resets_others``, those that ``edits`` do not name
-    get their defaults."""
+    """Change the settings of one topic or group. With ``resets_others``, those that ``edits`` do
+    not name get their defaults."""
     edits = list(edits)
     others = [edit for edit in edits if edit.operation != Operation.DELETE]
     if any(edit.value is None for edit in others):
@@ -180,10 +181,15 @@ async def alter_settings(
         except PermissionDenied as error:
             raise Refusal(Code.CLUSTER_AUTHORIZATION_FAILED, str(error)) from error
         return
+    if resource_type == Resource.GROUP:
+        return await of_groups.alter(
+            call, name, edits, validate_only=validate_only, resets_others=resets_others
+        )
     if resource_type != Resource.TOPIC:
         raise Refusal(
             Code.INVALID_REQUEST,
-            "only the settings of topics can be changed: a node gets its settings when it starts",
+            "only the settings of topics and groups can be changed: a node gets its settings when "
+            "it starts",
         )
     for _ in range(_ATTEMPTS):
         topic = await managed_topic(call, name, ALTER_CONFIGS)

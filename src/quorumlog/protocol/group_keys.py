@@ -33,6 +33,7 @@ key                                 value
                                     In a group that the node assigns: ``SEATED_MARK``
 ``kafka/seated``                    empty. The node has assigned the group's last members
 ``kafka/epoch``                     the last epoch or token of such a member
+``kafka/setting/`` name             milliseconds: :mod:`quorumlog.kafka.groups.timing`
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
 ``kafka/commit/`` source            :class:`~quorumlog.protocol.commit_notes.CommitNote`
@@ -87,6 +88,7 @@ KAFKA_MEMBER: Final = "member/kafka/"
 KAFKA_MEMBERS: Final = "kafka/members"
 KAFKA_SEATED: Final = "kafka/seated"
 KAFKA_EPOCH: Final = "kafka/epoch"
+KAFKA_SETTING: Final = "kafka/setting/"
 KAFKA_GENERATION: Final = "kafka/generation"
 KAFKA_TYPE: Final = "kafka/type"
 KAFKA_COMMIT: Final = "kafka/commit/"

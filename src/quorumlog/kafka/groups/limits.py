@@ -36,8 +36,11 @@ MAX_MEMBER_BYTES: Final = 512 * 1024
 MAX_PATTERN_BYTES: Final = 32 * 1024
 
 SESSION_MS: Final = 45_000
-"""Of a member of the new protocol, which cannot choose it."""
 HEARTBEAT_MS: Final = 1000
+"""The defaults for members of the new protocol, which a setting of their group can change."""
+MAX_SET_SESSION_MS: Final = 60_000
+MAX_HEARTBEAT_MS: Final = 15_000
+"""As in Kafka. A longer session would outlast the group's lease after a change of coordinator."""
 MOVING_HEARTBEAT_MS: Final = 50
 """While partitions move, so that the next owner learns of each soon after its release."""
 MAX_HEARTBEATS_S: Final = 200

@@ -69,7 +69,10 @@ class SeatedGroup:
         """The sessions of the members of an earlier coordinator begin again."""
         self._seats = seats
         self.members = {member.id: member for member in seats.load()}
-        self._heard_s = dict.fromkeys(self.members, now_s)
+        self._ends_s = {
+            id: self._end_of_session_s(each, now_s) for id, each in self.members.items()
+        }
+        """A new setting applies from the next heartbeat on, which tells the member its interval."""
         self._asked_s = {id: now_s for id, each in self.members.items() if each.revoking}
         """Since when each member has owed a release, or a classic one its next join."""
 
@@ -99,7 +102,7 @@ class SeatedGroup:
         if has_missed_answer:
             _check_only_one_behind(member, beat)
         member = self._updated(member, beat)
-        self._heard_s[member.id] = now_s
+        self.resume(member, now_s)
         is_new = False
         if not has_missed_answer:
             if beat.owned is not None:
@@ -145,11 +148,13 @@ class SeatedGroup:
         self._seats.assign_if_due()
 
     def _is_late(self, member: SeatedMember, now_s: float) -> bool:
-        session_ms = limits.SESSION_MS if member.classic is None else member.classic.session_ms
         asked_s = self._asked_s.get(member.id)
         if asked_s is not None and now_s >= asked_s + member.rebalance_ms / 1000:
             return True
-        return now_s >= self._heard_s[member.id] + session_ms / 1000
+        return now_s >= self._ends_s[member.id]
+
+    def _end_of_session_s(self, member: SeatedMember, now_s: float) -> float:
+        return now_s + (member.classic or self._seats.read_timing()).session_ms / 1000
 
     # -- members -------------------------------------------------------------------------------
 
@@ -199,10 +204,10 @@ class SeatedGroup:
     def resume(self, member: SeatedMember, now_s: float) -> None:
         """Begin the session of a member, without storing it."""
         self.members[member.id] = member
-        self._heard_s[member.id] = now_s
+        self._ends_s[member.id] = self._end_of_session_s(member, now_s)
 
     def forget(self, member: SeatedMember) -> None:
-        del self.members[member.id], self._heard_s[member.id]
+        del self.members[member.id], self._ends_s[member.id]
         self._asked_s.pop(member.id, None)
 
     def remove(self, members: Iterable[SeatedMember]) -> None:
@@ -284,8 +289,10 @@ class SeatedGroup:
 
     def _told(self, member: SeatedMember, *, with_assignment: bool) -> Told:
         is_moving = self._seats.is_unsettled
-        interval_ms = limits.MOVING_HEARTBEAT_MS if is_moving else limits.HEARTBEAT_MS
-        interval_ms = max(interval_ms, len(self.members) * 1000 // limits.MAX_HEARTBEATS_S)
+        session_ms, heartbeat_ms = self._seats.read_timing()
+        interval_ms = limits.MOVING_HEARTBEAT_MS if is_moving else heartbeat_ms
+        shortest_ms = len(self.members) * 1000 // limits.MAX_HEARTBEATS_S
+        interval_ms = max(interval_ms, min(shortest_ms, session_ms // 3))
         assigned = sorted(member.assigned) if with_assignment else None
         return Told(member.id, member.epoch, interval_ms, assigned)
 

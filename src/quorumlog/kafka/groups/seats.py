@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from quorumlog.groups import assignor
 from quorumlog.groups.control import rows_of, value_of
 from quorumlog.groups.ports import Layout
-from quorumlog.kafka.groups import rebalance, stored
+from quorumlog.kafka.groups import rebalance, stored, timing
 from quorumlog.kafka.groups.stored import Write
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol import group_keys as keys
@@ -193,6 +193,9 @@ class Seats:
     def revision_of(self, member: SeatedMember) -> int:
         row = self._replica.state.rows.get(f"{self._scope}{keys.KAFKA_MEMBER}{member.id}".encode())
         return 0 if row is None else row.revision
+
+    def read_timing(self) -> timing.Timing:
+        return timing.read(self._replica.state, self._scope)
 
     def has_natives(self) -> bool:
         return bool(stored.native_members(self._replica.state, self._scope))

@@ -1,6 +1,6 @@
-"""AlterConfigs: replaces the settings of topics.
+"""AlterConfigs: replaces the settings of topics or groups.
 
-Admin clients send it with a list of *resources*, each a type and a name. Only topics can be changed
+Admin clients send it with a list of *resources*, each a type and a name. Brokers cannot be changed
 here. The request replaces all settings: one that it leaves out gets its default again. Settings
 that Kafka's clients cannot see or set, such as ``fsync``, are kept. With ``validate_only``, the
 request is checked and nothing changes.

@@ -1,7 +1,7 @@
-"""DescribeConfigs: the settings of topics and of this node, under Kafka's names.
+"""DescribeConfigs: the settings of topics, groups and this node, under Kafka's names.
 
-An admin client names *resources*: a topic, or a broker by its id. For each it may name the settings
-that it wants, and otherwise gets all. ``kafka/settings/shown.py`` has the values. Those of a
+An admin client names *resources*: a topic, a group, or a broker by its id. For each it may name the
+settings that it wants, and otherwise gets all. ``kafka/settings/`` has the values. Those of a
 broker are read-only.
 
 The *synonyms* of a setting are all places that give it a value, from the strongest on: the topic,
@@ -14,7 +14,7 @@ from quorumlog.errors import PermissionDenied, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import broker_id
 from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.settings import shown
+from quorumlog.kafka.settings import of_groups, shown
 from quorumlog.kafka.settings.shown import Resource, Setting, Source
 from quorumlog.kafka.topic_changes import check_name, outcome_of
 from quorumlog.kafka.wire.codes import Code
@@ -34,7 +34,7 @@ async def _handle(call: Call, request: DescribeConfigsRequest) -> DescribeConfig
     results = []
     for resource in _merged(request.resources):
         await defer_if_long(Work.REQUEST)
-        results.append(_result(call, resource, request.include_synonyms))
+        results.append(await _result(call, resource, request.include_synonyms))
     return DescribeConfigsResponse(results=results)
 
 
@@ -50,7 +50,7 @@ def _merged(resources: list[DescribeConfigsResource]) -> list[DescribeConfigsRes
     return list(merged.values())
 
 
-def _result(
+async def _result(
     call: Call, asked: DescribeConfigsResource, with_synonyms: bool
 ) -> DescribeConfigsResult:
     """Return the wanted settings of one resource, or its error. An error affects no other
@@ -62,7 +62,7 @@ def _result(
     try:
         result.configs = [
             _entry(setting, kind == Resource.BROKER, synonyms if with_synonyms else [])
-            for setting, synonyms in _settings(call, kind, name)
+            for setting, synonyms in await _settings(call, kind, name)
             if not keys or setting.name in keys
         ]
     except QuorumlogError as error:
@@ -72,7 +72,7 @@ def _result(
     return result
 
 
-def _settings(call: Call, kind: int, name: str) -> list[tuple[Setting, list[Setting]]]:
+async def _settings(call: Call, kind: int, name: str) -> list[tuple[Setting, list[Setting]]]:
     """Return each setting of a resource with its synonyms."""
     if kind == Resource.TOPIC:
         check_name(name)
@@ -80,9 +80,12 @@ def _settings(call: Call, kind: int, name: str) -> list[tuple[Setting, list[Sett
         settings = shown.of_topic(call.node, topic.config, topic.replicas, topic.kafka_settings)
         defaults = shown.broker_defaults(call.node, topic.replicas)
         return [(each, _synonyms(each, defaults.get(each.name))) for each in settings]
+    if kind == Resource.GROUP:
+        return await of_groups.describe(call, name)
     if kind != Resource.BROKER:
         raise Refusal(
-            Code.INVALID_REQUEST, f"only topics and brokers have settings, not resource type {kind}"
+            Code.INVALID_REQUEST,
+            f"only topics, groups and brokers have settings, not resource type {kind}",
         )
     call.check((DESCRIBE, CLUSTER, ""))
     if not name:

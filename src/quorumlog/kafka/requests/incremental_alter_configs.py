@@ -1,6 +1,6 @@
-"""IncrementalAlterConfigs: changes some settings of topics, and keeps the others.
+"""IncrementalAlterConfigs: changes some settings of topics or groups, and keeps the others.
 
-Admin clients send it with a list of *resources*, each a type and a name. Only topics can be changed
+Admin clients send it with a list of *resources*, each a type and a name. Brokers cannot be changed
 here. Each edit sets a value, deletes it so that the default applies, or adds to or removes from a
 list. The only list is ``cleanup.policy``. With ``validate_only``, the request is checked and
 nothing changes. Each resource has its own error code in the response.

@@ -32,6 +32,7 @@ class Resource(IntEnum):
 
     TOPIC = 2
     BROKER = 4
+    GROUP = 32
 
 
 class Source(IntEnum):
@@ -40,6 +41,7 @@ class Source(IntEnum):
     TOPIC = 1
     NODE = 4
     DEFAULT = 5
+    GROUP = 8
 
 
 class Setting(NamedTuple):
@@ -103,6 +105,8 @@ def of_broker(node: KafkaNode) -> list[Setting]:
     expiry_s = node.broker.metadata.settings.expire_groups_after_s
     integers = {
         "default.replication.factor": replicas,
+        "group.consumer.heartbeat.interval.ms": group_limits.HEARTBEAT_MS,
+        "group.consumer.session.timeout.ms": group_limits.SESSION_MS,
         "group.initial.rebalance.delay.ms": group_limits.INITIAL_DELAY_MS,
         "group.max.size": group_limits.MAX_MEMBERS,
         "group.min.session.timeout.ms": group_limits.MIN_SESSION_MS,
