@@ -48,9 +48,10 @@ def balanced(
         _distribute(free[topic], seats, loads)
     # Topics take turns, so that a new member gets a share of each. The heaviest seats give first.
     # Otherwise a seat could give a partition away, and then need another one.
-    while sum(_move_one(seats, loads, max(loads.values())) for seats in held.values()):
+    mover = _Mover(held, loads)
+    while sum(mover.move_one(topic, mover.max_load) for topic in held):
         pass
-    while sum(_move_one(seats, loads, 0) for seats in held.values()):
+    while sum(mover.move_one(topic, 0) for topic in held):
         pass
     return {
         source: seat for seats in held.values() for seat, kept in seats.items() for source in kept
@@ -87,14 +88,49 @@ def _distribute(free: list[Source], seats: dict[str, list[Source]], loads: dict[
         loads[seat] += 1
 
 
-def _move_one(seats: dict[str, list[Source]], loads: dict[str, int], min_load: int) -> bool:
-    """Move a partition of one topic, from a seat with at least ``min_load`` partitions."""
-    lightest = min(seats, key=loads.__getitem__)
-    heaviest = max((seat for seat in seats if seats[seat]), key=loads.__getitem__, default=lightest)
-    # With a difference of one, the move would only exchange the two loads.
-    if loads[heaviest] < max(loads[lightest] + 2, min_load):
-        return False
-    seats[lightest].append(seats[heaviest].pop())
-    loads[heaviest] -= 1
-    loads[lightest] += 1
-    return True
+class _Mover:
+    """Moves single partitions without a look at each seat, which would take seconds in a large
+    group. A set of seats is a number with one bit for each. Among equal seats, the first counts."""
+
+    def __init__(self, held: dict[str, dict[str, list[Source]]], loads: dict[str, int]) -> None:
+        self._held = held
+        self._seats = list(loads)
+        bits = {seat: 1 << number for number, seat in enumerate(loads)}
+        self._subscribers = {topic: sum(map(bits.__getitem__, held[topic])) for topic in held}
+        self._holders = {
+            topic: sum(bits[seat] for seat, kept in held[topic].items() if kept) for topic in held
+        }
+        self._by_load: dict[int, int] = {}
+        for seat, load in loads.items():
+            self._by_load[load] = self._by_load.get(load, 0) | bits[seat]
+
+    @property
+    def max_load(self) -> int:
+        return max(self._by_load)
+
+    def move_one(self, topic: str, min_load: int) -> bool:
+        """Move a partition of ``topic``, from a seat with at least ``min_load`` partitions."""
+        subscribers, holders = self._subscribers[topic], self._holders[topic]
+        low = min(load for load, seats in self._by_load.items() if seats & subscribers)
+        high = max((load for load, seats in self._by_load.items() if seats & holders), default=0)
+        # With a difference of one, the move would only exchange the two loads.
+        if high < max(low + 2, min_load):
+            return False
+        lightest = self._change_first(subscribers, low, low + 1)
+        heaviest = self._change_first(holders, high, high - 1)
+        giver = self._held[topic][self._seats[heaviest]]
+        self._held[topic][self._seats[lightest]].append(giver.pop())
+        self._holders[topic] |= 1 << lightest
+        if not giver:
+            self._holders[topic] ^= 1 << heaviest
+        return True
+
+    def _change_first(self, seats: int, load: int, new_load: int) -> int:
+        """Change the load of the first of ``seats`` that has ``load``, and return its number."""
+        found = seats & self._by_load[load]
+        lowest_bit = found & -found
+        self._by_load[load] ^= lowest_bit
+        if not self._by_load[load]:
+            del self._by_load[load]
+        self._by_load[new_load] = self._by_load.get(new_load, 0) | lowest_bit
+        return lowest_bit.bit_length() - 1

@@ -61,6 +61,7 @@ In the shared table (:mod:`quorumlog.groups.stores`), each key of a group begins
 """
 
 import json
+import re
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 MEMBER: Final = "member/"
@@ -122,6 +123,8 @@ SEATED_MARK: Final = b'{"seated":true}'
 MAX_REASON_BYTES: Final = 500
 """The limit for the reason in a :class:`Death`."""
 
+_SOURCE: Final = re.compile(r"([^/]*)/(0|[1-9][0-9]{0,9})/(0|[1-9][0-9]{0,9})")
+
 
 class Source(NamedTuple):
     """A partition of one topic."""
@@ -135,14 +138,12 @@ class Source(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> "Source | None":
-        topic, *numbers = text.split("/")
-        if len(numbers) != 2 or not all(map(_is_number, numbers)):
-            return None
-        source = Source(topic, int(numbers[0]), int(numbers[1]))
         # Each source has one key, and its numbers fit into requests.
-        return (
-            source if str(source) == text and source.number | source.partition < 1 << 32 else None
-        )
+        found = _SOURCE.fullmatch(text)
+        if found is None:
+            return None
+        number, partition = int(found[2]), int(found[3])
+        return Source(found[1], number, partition) if number | partition < 1 << 32 else None
 
 
 class Member(NamedTuple):
