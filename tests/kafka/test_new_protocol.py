@@ -4,10 +4,12 @@ import asyncio
 import struct
 from contextlib import asynccontextmanager
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 
 from quorumlog.kafka.groups import limits
+from quorumlog.kafka.requests import consumer_group_heartbeat
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.kafka_assignments import encode_assignment, partitions_at
 from support.coordinators import in_cluster
@@ -310,6 +312,15 @@ async def test_members_with_an_assignor_of_their_own_are_left_alone(wire, client
     old = ClassicMember(wire, user_data=b"tasks")
     await old.rejoin()
     assert await NewMember(wire, "new").beat() == Code.GROUP_ID_NOT_FOUND
+    assert await heartbeat(wire, old.member) == Code.NONE
+
+
+@on_one_node
+async def test_classic_members_get_seats_only_at_a_node_that_knows_all_topics(wire, client):
+    old, new = ClassicMember(wire), NewMember(wire, "new")
+    await old.rejoin()
+    with patch.object(consumer_group_heartbeat, "catch_up", return_value=False):
+        assert await new.beat() == Code.NOT_COORDINATOR
     assert await heartbeat(wire, old.member) == Code.NONE
 
 

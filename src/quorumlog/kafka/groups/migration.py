@@ -70,7 +70,7 @@ class ClassicMembers:
             taken.update(members[id].assigned)
         # During a rebalance, a cooperative member still reads what it has named in its join.
         for id, joined in classic.members.items():
-            further = self._owned(joined) - taken
+            further = self._sources(_owned(joined)) - taken
             members[id].assigned |= dict.fromkeys(further, 0)
             members[id].must_rejoin = bool(further) or classic.state is not State.STABLE
             taken |= further
@@ -114,8 +114,9 @@ class ClassicMembers:
         member = _seated_member(joined, 0)
         if known is not None and known.id == joined.id:
             # Whatever else it had, it has given up. The assignor can move that without asking it.
-            held = self._owned(joined) & (known.assigned.keys() | known.revoking.keys())
-            member.assigned = dict.fromkeys(held, 0)
+            # The metadata of this node may be behind, so it does not decide.
+            owned, held = _owned(joined), known.assigned | known.revoking
+            member.assigned = {each: 0 for each in held if (each.topic, each.partition) in owned}
         self._seated.admit(member, known, now_s)
         self._invited.pop(joined.id, None)
         self._seated.follow_seat(member, now_s)
@@ -151,7 +152,8 @@ class ClassicMembers:
         self, member: SeatedMember, generation: int, sources: Collection[Source], now_s: float
     ) -> None:
         self._current(member, generation, now_s)
-        others = [each for each in sources if each not in member.assigned | member.revoking]
+        held = member.assigned | member.revoking
+        others = [each for each in sources if each not in held]
         owners = self._seats.owners() if others else {}
         if any(owners.get(source, member.seat) != member.seat for source in others):
             raise Refusal(Code.ILLEGAL_GENERATION, "another member has the partition")
@@ -191,9 +193,6 @@ class ClassicMembers:
         self._seated.resume(member, now_s)
         return member
 
-    def _owned(self, joined: Member) -> set[Source]:
-        return self._sources(each for data in joined.protocols.values() for each in owned_in(data))
-
     def _sources(self, partitions: Iterable[tuple[str, int]]) -> set[Source]:
         return set(filter(None, (self._seats.source_of(*each) for each in set(partitions))))
 
@@ -214,6 +213,10 @@ def _check_can_be_seated(classic: Group) -> None:
             raise Refusal(
                 Code.GROUP_MAX_SIZE_REACHED, "a classic member's subscription is too large"
             )
+
+
+def _owned(joined: Member) -> set[tuple[str, int]]:
+    return {each for data in joined.protocols.values() for each in owned_in(data)}
 
 
 def _seated_member(joined: Member, token: int) -> SeatedMember:

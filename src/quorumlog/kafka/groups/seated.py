@@ -255,9 +255,8 @@ class SeatedGroup:
         if not member.revoking:
             self._asked_s.pop(member.id, None)
         if member.epoch > 0:
-            self._next_epoch(
-                member, shown_epoch
-            )  # so a commit with the last one cannot concern them
+            # A commit with the last epoch then cannot concern them.
+            self._next_epoch(member, shown_epoch)
         self._seats.store(member, sources)
 
     def follow_seat(self, member: SeatedMember, now_s: float, shown_epoch: int = JOINS) -> bool:
@@ -275,6 +274,12 @@ class SeatedGroup:
             self.note_asked(member, now_s)
         else:
             self._asked_s.pop(member.id, None)
+        if revoking and member.classic is None:
+            # As in Kafka, it hears of no other change until it has released these. Its requests
+            # would not show whether it has given a partition up, or has yet to take it.
+            if not revoking.keys().isdisjoint(member.revoking):
+                return False
+            kept &= member.assigned.keys()
         is_same = member.assigned.keys() == kept and member.revoking == revoking
         if is_same and shown_epoch != JOINS:
             return False

@@ -10,7 +10,7 @@ of the group. All methods append to the table at once, and the caller waits for 
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -34,6 +34,8 @@ _MAX_EPOCH: Final = (1 << 31) - 1
 _BATCH_BYTES: Final = 512 * 1024
 _SMALL_GROUP: Final = 500
 """With more partitions and members, one assignment covers the changes of many members."""
+_KEYS_PER_REST: Final = 4000
+"""An assignment looks at all keys of the seats. For each such number, the next check is skipped."""
 
 
 @dataclass(slots=True)
@@ -107,6 +109,11 @@ class Seats:
         self._layouts: dict[str, Layout] = {}
         self._topics: list[str] = []
         self._natives: list[tuple[str, int]] = []
+        self._seat_count = 0
+        """The number of the keys of all seats after the last assignment."""
+        self._rest_checks = 0
+        self._purged_at = -1
+        """The version of the metadata whose deleted topics have no keys."""
         self._seen = -1, -1
         """The versions of the keys and of the metadata at the last look."""
 
@@ -125,10 +132,11 @@ class Seats:
         self._number = self._number % _MAX_EPOCH + 1
         return self._number
 
-    def begin(self, members: Iterable[SeatedMember], generation: int) -> None:
+    def begin(self, members: Collection[SeatedMember], generation: int) -> None:
         """Seat the group, with the partitions that its classic ``members`` have."""
         state, writes = self._replica.state, []
-        for prefix in (keys.SEAT + "k", keys.KAFKA_MEMBER):
+        # Classic members may have the partitions that wait for a static native member.
+        for prefix in (keys.SEAT if members else keys.SEAT + "k", keys.KAFKA_MEMBER):
             found = rows_of(state, self._scope + prefix)
             writes += [Write(key.removeprefix(self._scope), None) for key, _ in found]
         for member in members:
@@ -158,12 +166,12 @@ class Seats:
     ) -> None:
         """Write the key of ``member``, and let other seats have what it has ``released``.
         ``replaced`` is the id of its former self."""
-        writes = [self._write_of(member), Write(keys.KAFKA_EPOCH, b"%d" % self._number)]
+        writes = [Write(keys.KAFKA_EPOCH, b"%d" % self._number)]
         if replaced not in (None, member.id):
             writes.append(Write(f"{keys.KAFKA_MEMBER}{replaced}", None))
         if joins:
             writes.append(Write(keys.GENERATION, b""))  # a reset of the positions compares it
-        self._append(*writes)
+        self._append(*writes, self._write_of(member))  # last, because its size may end the batch
         self.release(member, released)
 
     def release(self, member: SeatedMember, sources: Iterable[Source]) -> None:
@@ -232,12 +240,16 @@ class Seats:
             self._assign()
 
     def assign_if_due(self) -> None:
-        """Call this regularly. It also notices changes of the topics, and of native members."""
+        """Call this regularly. It also notices changes of the topics, of native members, and of
+        their seats, whose keys may expire."""
         state = self._replica.state
+        if self._rest_checks:
+            self._rest_checks -= 1
+            return
         seen = state.keys.version, self._metadata.applied_index
         if seen != self._seen and not self._is_due:
             self._is_due = (
-                self.is_moving
+                self._seat_count != self._count(keys.SEAT)
                 or self._natives != self._native_keys()
                 or self._layouts != self._layouts_of(self._topics)
             )
@@ -249,13 +261,29 @@ class Seats:
         state, scope = self._replica.state, self._scope
         self._natives, self._topics = self._native_keys(), assignor.subscribed(state, scope)
         self._layouts = self._layouts_of(self._topics)
-        self._append(*self._of_deleted_topics())
+        if self._purged_at != self._metadata.applied_index:
+            self._append(*self._of_deleted_topics())
+            self._purged_at = self._metadata.applied_index
         steps = list(islice(assignor.needed_writes(state, self._layouts, scope), MAX_OPERATIONS))
         assignor.append_writes(self._replica, steps, scope)
         self._is_due = len(steps) == MAX_OPERATIONS
-        self.is_moving = any(what == GIVES for _, what, _ in self._seat_keys(keys.SEAT))
+        self.is_moving = any(self._count(f"{seat}{GIVES}/") for seat in self._seat_prefixes())
+        self._seat_count = self._count(keys.SEAT)
         size = sum(layout.partitions for layout in self._layouts.values())
-        self._is_small = size + sum(1 for _ in rows_of(state, scope + keys.MEMBER)) <= _SMALL_GROUP
+        self._is_small = size + self._count(keys.MEMBER) <= _SMALL_GROUP
+        self._rest_checks = self._seat_count // _KEYS_PER_REST
+
+    def _count(self, prefix: str) -> int:
+        return self._replica.state.keys.count_with((self._scope + prefix).encode())
+
+    def _seat_prefixes(self) -> Iterator[str]:
+        """The beginning of the keys of each seat, with its last slash."""
+        first_from = self._replica.state.keys.first_from
+        after = seats = (self._scope + keys.SEAT).encode()
+        while (key := first_from(after)) is not None and key.startswith(seats):
+            seat, slash, _ = key.removeprefix(seats).partition(b"/")
+            yield f"{keys.SEAT}{seat.decode()}/"
+            after = seats + seat + (b"/\xff" if slash else b"\0")
 
     @property
     def is_unsettled(self) -> bool:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.access.call_rules import STORED
+from quorumlog.admin.metadata_commands import catch_up
 from quorumlog.errors import InvalidArgument, PermissionDenied, QuorumlogError, Unavailable
 from quorumlog.groups.assignor import RANGE, UNIFORM
 from quorumlog.kafka.call import CHECKED, Api, Call
@@ -51,6 +52,10 @@ async def _handle(
         await groups.patterns.topics_of(request.subscribed_topic_regex)  # before a group is created
     led = await _group(call, table, request)
     with groups.using(led):
+        # A classic member gets a seat only with the partitions that this node knows.
+        converts = request.member_epoch == JOINS and led.group.members
+        if converts and not await catch_up(call.node.broker):
+            raise Unavailable("this node may not know all partitions of the group")
         known = led.seated.members.get(request.member_id)
         pattern = request.subscribed_topic_regex
         if pattern is None and known is not None and request.member_epoch > JOINS:
