@@ -100,6 +100,18 @@ async def test_only_the_previous_epoch_is_taken_for_a_lost_response(wire, client
 
 
 @on_one_node
+async def test_a_retried_heartbeat_need_not_name_its_partitions(wire, client):
+    (a,) = await joined(wire, "a")
+    await NewMember(wire, "b").beat()
+    request = schema("consumer_group_heartbeat", 1).ConsumerGroupHeartbeatRequest(
+        group_id="g", member_id="a", member_epoch=a.epoch, topic_partitions=None
+    )
+    lost = await wire.call(request)
+    assert lost.member_epoch > a.epoch
+    assert await wire.call(request) == lost
+
+
+@on_one_node
 async def test_an_earlier_epoch_commits_only_in_partitions_that_have_stayed(wire, client):
     (a,) = await joined(wire, "a")
     earlier = a.epoch, "a"
@@ -176,6 +188,26 @@ async def test_a_pattern_follows_the_topics(wire, client):
     assert len(a.owned) == 2
     a.fields["subscribed_topic_regex"] = "(a"
     assert await a.beat() == Code.INVALID_REGULAR_EXPRESSION
+
+
+@on_one_node
+async def test_a_new_topic_is_shared_by_the_members_with_its_pattern_at_once(wire, client):
+    a, b = await joined(wire, "a", "b", subscribed_topic_names=(), subscribed_topic_regex="new.*")
+    await client.create_topic("new", 4)
+    for member in (a, b, a):
+        await member.beat()
+        assert len(member.owned) <= 2
+    assert len(a.owned) == len(b.owned) == 2
+
+
+@on_one_node
+async def test_a_new_topic_does_not_wait_long_for_a_silent_member(wire, client):
+    a, _ = await joined(wire, "a", "b", subscribed_topic_names=(), subscribed_topic_regex="new.*")
+    await client.create_topic("new", 4)
+    await a.beat()
+    await asyncio.sleep(3)
+    await a.beat()
+    assert a.partitions == ALL
 
 
 @on_one_node

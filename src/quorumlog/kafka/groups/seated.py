@@ -16,7 +16,9 @@ waits for one session. Classic members can be in the group too (``migration.py``
 """
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from copy import copy
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorumlog.kafka.errors import Refusal
@@ -62,6 +64,13 @@ class Told(NamedTuple):
     assigned: list[Source] | None = None
 
 
+class _Found(NamedTuple):
+    """New topics that match the pattern of a member, and when it stops waiting for the others."""
+
+    topics: set[str]
+    due_s: float
+
+
 class SeatedGroup:
     """The members of one group. A call that raises Refusal has not changed them."""
 
@@ -75,6 +84,7 @@ class SeatedGroup:
         """A new setting applies from the next heartbeat on, which tells the member its interval."""
         self._asked_s = {id: now_s for id, each in self.members.items() if each.revoking}
         """Since when each member has owed a release, or a classic one its next join."""
+        self._found: dict[str, _Found] = {}
 
     @property
     def size_bytes(self) -> int:
@@ -101,7 +111,7 @@ class SeatedGroup:
         has_missed_answer = beat.epoch != member.epoch
         if has_missed_answer:
             _check_only_one_behind(member, beat)
-        member = self._updated(member, beat)
+        member = self._follow_subscription(member, beat, now_s)
         self.resume(member, now_s)
         is_new = False
         if not has_missed_answer:
@@ -209,6 +219,7 @@ class SeatedGroup:
     def forget(self, member: SeatedMember) -> None:
         del self.members[member.id], self._ends_s[member.id]
         self._asked_s.pop(member.id, None)
+        self._found.pop(member.id, None)
 
     def remove(self, members: Iterable[SeatedMember]) -> None:
         for member in members:
@@ -227,8 +238,42 @@ class SeatedGroup:
         self._seats.store(member, revoking)
         self._seats.assign_if_quick()
 
-    def _updated(self, member: SeatedMember, beat: Heartbeat) -> SeatedMember:
+    def _follow_subscription(
+        self, member: SeatedMember, beat: Heartbeat, now_s: float
+    ) -> SeatedMember:
+        """All members with one pattern subscribe to a new topic at once, or the first would get all
+        its partitions. Only a member's own heartbeat shows that it may describe the topic, so the
+        topic waits for theirs, for two intervals at most."""
         changed = _with_fields(copy(member), beat)
+        new = set(beat.matches or ()).difference(member.topics)
+        found = self._found.pop(member.id, None)
+        if not new or (changed.pattern, changed.names) != (member.pattern, member.names):
+            return self._update(member, changed)
+        due_s = found.due_s if found else now_s + 2 * self._seats.read_timing().heartbeat_ms / 1000
+        others = [
+            each
+            for each in self.members.values()
+            if each.pattern == member.pattern and each is not member and each.epoch != AWAY
+        ]
+        ready = set(new)
+        for other in others if now_s < due_s else ():
+            ready -= ready.difference(self._found_by(other), other.topics)
+        waiting = new - ready
+        changed.topics = [topic for topic in changed.topics if topic not in waiting]
+        member = self._update(member, changed)
+        if waiting:
+            self._found[member.id] = _Found(waiting, due_s)
+        for other in others:
+            if added := ready & self._found_by(other):
+                with suppress(Refusal):  # its own heartbeat will be refused
+                    self._update(other, replace(other, topics=sorted(added.union(other.topics))))
+        return member
+
+    def _found_by(self, member: SeatedMember) -> set[str]:
+        found = self._found.get(member.id)
+        return set() if found is None else found.topics
+
+    def _update(self, member: SeatedMember, changed: SeatedMember) -> SeatedMember:
         if changed == member:
             return member
         self._check_fits(changed, member)
@@ -331,9 +376,13 @@ def _check_subscription(member: SeatedMember) -> None:
 
 
 def _check_only_one_behind(member: SeatedMember, beat: Heartbeat) -> None:
-    """After a lost answer, a member repeats its request with all that it has."""
+    """After a lost answer, a member retries its request.
+
+    Kafka also demands that the retry names the member's partitions. librdkafka's does not, and its
+    timeout is the heartbeat interval, which is far shorter here.
+    """
     held = {source[1:] for source in (*member.assigned, *member.revoking)}
-    if beat.epoch != member.previous_epoch or beat.owned is None or not held.issuperset(beat.owned):
+    if beat.epoch != member.previous_epoch or not held.issuperset(beat.owned or ()):
         raise Refusal(
             Code.FENCED_MEMBER_EPOCH,
             f"the member's epoch is {member.epoch}, not {beat.epoch}: give up all partitions, and "
