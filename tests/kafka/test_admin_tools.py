@@ -115,3 +115,31 @@ def test_the_tools_of_kafka_show_sizes_the_largest_time_and_pages_of_partitions(
     pages = ("--describe", "--topic", "orders", "--partition-size-limit-per-response", "2")
     described = output_of(tool(cluster, "TopicCommand", *pages))
     assert all(described.count(f"Partition: {number}\t") == 1 for number in range(3))
+
+
+@needs_java
+def test_the_tools_of_kafka_show_and_configure_a_group_of_the_new_protocol(cluster):
+    def rows_of(command):
+        return [line.split() for line in output_of(command).splitlines()]
+
+    configs = tool(cluster, "ConfigCommand", "--entity-type", "groups", "--entity-name", "new")
+    output_of([*configs, "--alter", "--add-config", "consumer.session.timeout.ms=50000"])
+    assert "consumer.session.timeout.ms=50000" in output_of([*configs, "--describe"])
+    settings = {
+        "bootstrap.servers": cluster.kafka_servers,
+        "group.protocol": "consumer",
+        "group.id": "new",
+        "group.instance.id": "pod",
+        "client.id": "app",
+    }
+    with closing(confluent_kafka.Consumer(settings)) as consumer:
+        consumer.subscribe(["orders"])
+        wait_for("the assignment", lambda: (consumer.poll(0.1), consumer.assignment())[1], WAIT_S)
+        listed = rows_of(tool(cluster, "GroupsCommand", "--list"))
+        assert ["new", "Consumer", "consumer"] in listed
+        group = tool(cluster, "consumer.group.ConsumerGroupCommand", "--describe", "--group", "new")
+        [member] = (row for row in rows_of([*group, "--members", "--verbose"]) if "pod" in row)
+        assert ("app" in member, member.count("orders:0,1,2")) == (True, 2)
+        assert any(row[-3:] == ["uniform", "Stable", "1"] for row in rows_of([*group, "--state"]))
+        owned = [row[2] for row in rows_of(group) if consumer.memberid() in row]
+        assert sorted(owned) == ["0", "1", "2"]

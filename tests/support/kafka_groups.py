@@ -109,6 +109,7 @@ class NewMember:
             **self.fields,
         )
         response = await self.wire.call(request)
+        self.error_message = response.error_message
         if response.error_code == Code.NONE:
             self.epoch, self.interval = response.member_epoch, response.heartbeat_interval
         if response.assignment is not None:

@@ -5,6 +5,9 @@ the group's leader has assigned to it. For consumers, every version of these beg
 sizes in bytes::
 
     version 2 | number of topics 4 | for each topic: length 2, name, number 4, each partition 4
+
+In a group that the node assigns, a member has the partitions of its seat instead, and its own key
+says which seat that is (``kafka/groups/seats.py``).
 """
 
 import json
@@ -12,10 +15,34 @@ import struct
 from base64 import b64decode
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
+
+from quorumlog.protocol import group_keys as keys
 
 CONSUMER: Final = "consumer"
 """The protocol type of consumers and of Kafka Streams."""
+AWAY_EPOCH: Final = -2
+"""Of a static member that has left, and will return."""
+
+
+class SeatHolder(NamedTuple):
+    """A member that the node assigns. One that is away keeps its seat, but reads nothing."""
+
+    seat: str
+    instance: str | None
+    is_away: bool
+
+
+def holder_in(member: bytes) -> SeatHolder | None:
+    """By the value of a key ``KAFKA_MEMBER``. None: the member has no seat."""
+    seat = keys.decode(keys.KafkaSeat, member)
+    if seat is None:
+        return None
+    tree = json.loads(member)
+    instance = tree.get("instance")
+    # Half a surrogate pair could not be printed.
+    name = instance.encode(errors="replace").decode() if isinstance(instance, str) else None
+    return SeatHolder(seat.seat, name, tree.get("epoch") == AWAY_EPOCH)
 
 
 def owners_in(members: bytes) -> dict[tuple[str, int], str]:

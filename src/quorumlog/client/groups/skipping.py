@@ -56,7 +56,7 @@ async def request_skip(
     await _change(table, source, added=skips)
     await wake_members(table, source.topic)
     deadline_s = asyncio.get_running_loop().time() + _ANSWER_S
-    while source in stored.owners and asyncio.get_running_loop().time() < deadline_s:
+    while stored.has_native_owner(source) and asyncio.get_running_loop().time() < deadline_s:
         await asyncio.sleep(_POLL_S)
         entry = await table.get(skip_key(source))
         if entry is None or skips.isdisjoint(skips_in(entry.value)):

@@ -29,7 +29,7 @@ from quorumlog.protocol.group_letters import (
     tally_in,
 )
 from quorumlog.protocol.group_progress import PartitionProgress
-from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
+from quorumlog.protocol.kafka_assignments import CONSUMER, holder_in, owners_in
 from quorumlog.protocol.pending_jobs import ATTEMPTS, CHUNK, HOLDER, PLACE, states_in
 from quorumlog.protocol.queue_notes import Failure, picked_in
 from quorumlog.protocol.stuck_records import Stuck, skip_key, stuck_in
@@ -53,7 +53,7 @@ class StoredGroup:
         tallies: the dead letters of a consumer group, by origin topic and dead-letter partition.
         redriven_counts: its redriven records that are not finished.
         stuck: the records that hold up the owner of each partition.
-        owners: the lease of the native member that has each partition.
+        owners: the id of the member whose seat has each partition. Classic groups have no seats.
         generation: the revision of the key that each member writes when it joins.
         deaths: the number of keys for records that are becoming dead letters.
         has_pending_offsets: an open transaction of Kafka has offsets for the group.
@@ -77,6 +77,8 @@ class StoredGroup:
         self._kafka_members = b""
         self._has_kafka_consumers = False
         self._tokens: set[int] = set()
+        self._kafka_seats: dict[str, int] = {}
+        """The id of the Kafka client at each seat, unless it is away."""
         self._chunks: dict[Source, list[int]] = {}
         self._failures: dict[Source, Failure] = {}
         self._queue_notes: dict[Source, list[str]] = {}
@@ -116,15 +118,8 @@ class StoredGroup:
             self.redriven[source] = number
         elif prefix == keys.BLOCKED and source is not None:
             self._progress_of(source).is_blocked = True
-        elif prefix == keys.MEMBER and entry.lease:
-            if (member := keys.decode(Member, entry.value)) is not None:
-                instance = member.seat[1:] if member.seat.startswith("@") else None
-                self._tokens.add(entry.lease)
-                is_kafka = entry.key.startswith(keys.KAFKA_MEMBER)
-                member_id = _kafka_member_id(entry.key) if is_kafka else entry.lease
-                self.members.append(
-                    GroupMember(member_id, instance, member.client, tuple(member.topics))
-                )
+        elif prefix == keys.MEMBER:
+            self._add_member(entry)
         elif prefix == keys.FINISHED:
             self._finished_keys.append(entry.key)
         elif prefix == keys.SEAT:
@@ -147,6 +142,22 @@ class StoredGroup:
             self._add_letter_key(prefix, entry)
         else:
             self._add_kafka_key(entry)
+
+    def _add_member(self, entry: Entry[bytes]) -> None:
+        member = keys.decode(Member, entry.value)
+        if member is None or not entry.lease:
+            return
+        instance = member.seat[1:] if member.seat.startswith("@") else None
+        if entry.key.startswith(keys.KAFKA_MEMBER):
+            member_id = _kafka_member_id(entry.key)
+            if (holder := holder_in(entry.value)) is not None:
+                instance = holder.instance
+                if not holder.is_away:
+                    self._kafka_seats[holder.seat] = member_id
+        else:
+            member_id = entry.lease
+            self._tokens.add(entry.lease)
+        self.members.append(GroupMember(member_id, instance, member.client, tuple(member.topics)))
 
     def _add_queue_note(self, prefix: str, source: Source, entry: Entry[bytes]) -> None:
         progress = self._progress_of(source)
@@ -205,10 +216,12 @@ class StoredGroup:
 
     def _add_assignment(self, entry: Entry[bytes]) -> None:
         if parsed := keys.parse_seat_key(entry.key):
-            _, _, source = parsed
+            seat, _, source = parsed
             owner = keys.decode(Owner, entry.value)
             # The leader deletes the assignments of a member a moment after it has left.
-            if owner and owner.token in self._tokens:
+            if owner and seat in self._kafka_seats:
+                self.owners[source] = self._kafka_seats[seat]
+            elif owner and owner.token in self._tokens:
                 self.owners[source] = owner.token
 
     def _add_stuck(self, entry: Entry[bytes]) -> None:
@@ -221,6 +234,9 @@ class StoredGroup:
         if source not in self.progress:
             self.progress[source] = PartitionProgress(oldest=_NO_OFFSET)
         return self.progress[source]
+
+    def has_native_owner(self, source: Source) -> bool:
+        return self.owners.get(source) in self._tokens
 
     def member_of(self, source: Source) -> int | None:
         """The id of the member that has a partition, which may be a Kafka client."""

@@ -127,6 +127,13 @@ class SeatedGroup:
         """The checks of a join that do not depend on the other members."""
         _check_subscription(_with_fields(SeatedMember(beat.id, 0), beat))
 
+    def growth_bytes(self, beat: Heartbeat) -> int:
+        """By how much ``beat`` would enlarge the subscriptions."""
+        known = self.members.get(beat.id)
+        before = SeatedMember(beat.id, 0) if known is None or beat.epoch == JOINS else copy(known)
+        after_bytes = _with_fields(before, beat).subscription_bytes
+        return after_bytes - (0 if known is None else known.subscription_bytes)
+
     def check_commit(self, member: SeatedMember, epoch: int, sources: Collection[Source]) -> None:
         """An earlier epoch may commit where the member has had the partition since (KIP-1251)."""
         held = member.assigned | member.revoking

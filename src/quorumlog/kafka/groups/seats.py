@@ -23,11 +23,11 @@ from quorumlog.kafka.groups.stored import Write
 from quorumlog.metadata.state import MetadataState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Source
-from quorumlog.protocol.kafka_assignments import CONSUMER
+from quorumlog.protocol.kafka_assignments import AWAY_EPOCH, CONSUMER
 from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.tables.replica import TableReplica
 
-AWAY: Final = -2
+AWAY: Final = AWAY_EPOCH
 """The epoch of a static member that has left, and will return."""
 
 _MAX_EPOCH: Final = (1 << 31) - 1
@@ -79,6 +79,7 @@ class SeatedMember:
     @property
     def subscription_bytes(self) -> int:
         names_bytes = sum(len(name) + 3 for name in (*self.names, *self.topics))
+        names_bytes += len(self.pattern.encode())
         return names_bytes + (0 if self.classic is None else self.classic.subscription_bytes)
 
 

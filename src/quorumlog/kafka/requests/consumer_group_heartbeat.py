@@ -74,8 +74,9 @@ async def _handle(
             assignor=request.server_assignor,
             owned=_owned(request),
         )
-        if known is None:
-            groups.check_room(sum(map(len, (*(names or ()), *(beat.matches or ())))))
+        growth_bytes = led.seated.growth_bytes(beat)
+        if growth_bytes > 0 and beat.epoch >= JOINS:
+            groups.check_room(growth_bytes)
         # The client may have given this request up, and have sent a later one.
         calls.check_connected(call)
         told = await led.heartbeat(beat)
