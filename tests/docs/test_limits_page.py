@@ -117,6 +117,11 @@ CONSTANTS: dict[str, list[float]] = {
     ],
     "Kafka settings of a topic": [topic_config.MAX_KAFKA_SETTINGS_BYTES],
     "group": [kafka_groups.MAX_MEMBERS, kafka_groups.MAX_GROUP_BYTES, shared.MAX_GROUP_BYTES],
+    "subscription in the new group protocol": [
+        kafka_groups.MAX_TOPICS,
+        kafka_groups.MAX_MEMBER_BYTES,
+        kafka_groups.MAX_PATTERN_BYTES,
+    ],
     "group id": [shared.MAX_ID_BYTES],
     "transactional id": [transactions.MAX_ID_BYTES],
     "Kafka transaction": [

@@ -25,7 +25,7 @@ from support.kafka_groups import (
 from support.kafka_wire import schema
 from tests.kafka.test_new_protocol import ALL, ClassicMember, joined, on_one_node, settle
 
-pytestmark = pytest.mark.usefixtures("either_store")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("either_store")]
 
 DEFAULT, GIVEN = 5, 8
 """The sources of a setting."""

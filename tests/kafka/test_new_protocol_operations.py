@@ -23,7 +23,7 @@ from support.kafka_groups import (
 )
 from tests.kafka.test_new_protocol import ALL, ClassicMember, joined, on_one_node, settle
 
-pytestmark = pytest.mark.usefixtures("either_store")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("either_store")]
 
 
 async def owners(client):
