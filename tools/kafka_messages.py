@@ -72,6 +72,7 @@ VERSIONS = {
     "ConsumerGroupHeartbeat": (0, 1),
     "ConsumerGroupDescribe": (0, 1),
     "DescribeTopicPartitions": (0, 0),
+    "ShareGroupHeartbeat": (1, 1),
 }
 """The lowest and the highest version of each request."""
 

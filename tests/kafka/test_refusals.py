@@ -25,3 +25,12 @@ def test_confluent_kafka_fails_with_an_assignor_that_the_node_lacks(servers):
         error = consumer.poll(WAIT_S).error()
     assert error.code() == confluent_kafka.KafkaError._FATAL
     assert "assignor" in error.str()
+
+
+def test_a_share_consumer_of_confluent_kafka_fails(servers):
+    consumer = confluent_kafka.ShareConsumer({"bootstrap.servers": servers, "group.id": "shared"})
+    with closing(consumer):
+        consumer.subscribe(["t"])
+        with pytest.raises(confluent_kafka.KafkaException, match="ShareGroupHeartbeat") as raised:
+            consumer.poll(WAIT_S)
+    assert raised.value.args[0].fatal()

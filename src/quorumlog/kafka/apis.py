@@ -54,6 +54,7 @@ from quorumlog.kafka.requests import (
     produce,
     sasl_authenticate,
     sasl_handshake,
+    share_group_heartbeat,
     sync_group,
     txn_offset_commit,
 )
@@ -113,6 +114,7 @@ _SERVED: Final[list[AnyApi]] = [
     delete_groups.API,
     consumer_group_heartbeat.API,
     consumer_group_describe.API,
+    share_group_heartbeat.API,
 ]
 
 APIS: Final = {api.request.KEY: api for api in (api_versions.api_for(_SERVED), *_SERVED)}
