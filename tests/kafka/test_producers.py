@@ -125,7 +125,7 @@ async def test_a_second_refusal_of_the_first_batch_holds_the_others_back_again()
 @simulated
 async def test_a_refused_batch_does_not_overtake_an_earlier_one_refused_later(known, first, second):
     async with leading() as (brokers, wire):
-        await codes_of(wire, *known)
+        await codes_of(wire, *known, *known)  # an unknown producer has to repeat its batch
         await brokers.lead("t", "b")
         assert await codes_of(wire, second, first) == [NOT_LEADER] * 2
         await brokers.lead("t", "a")
@@ -356,6 +356,23 @@ async def test_a_producer_continues_in_a_topic_that_was_created_again():
         await brokers.create("t")
         assert await codes_of(wire, 2, 3) == [Code.NONE] * 2
         assert await stored(wire) == [2, 3]
+
+
+@simulated
+async def test_a_batch_does_not_overtake_one_that_was_sent_to_the_leader_of_a_deleted_topic():
+    async with leading() as (brokers, wire):
+        await codes_of(wire, 0)
+        await brokers.delete("t")
+        creation = {"name": "t", "partitions": 1, "replicas": 1, "candidates": ["b"]}
+        await brokers.propose(create_topic=creation)
+        await brokers.elect("t", "b")
+        assert brokers.nodes["b"].broker.partition_status(brokers.group("t")).term == 1
+        async with session_of(brokers, "b") as to_new_leader:
+            assert await codes_of(to_new_leader, 2) == [TRY_AGAIN]
+            assert await codes_of(wire, 1) == [NOT_LEADER]
+            assert await codes_of(to_new_leader, 1) == [TRY_AGAIN]
+            assert await codes_of(to_new_leader, 1, 2) == [Code.NONE] * 2
+            assert await stored(to_new_leader) == [1, 2]
 
 
 @simulated

@@ -149,8 +149,8 @@ class Appender:
             # The producer may continue anywhere. But its oldest batch may be on its way back
             # from an earlier leader, and could not be stored after this one. A refusal makes the
             # producer send its oldest batch again, and a repeated batch skips this check.
-            # In the first term of the partition, there was no earlier leader.
-            is_early = led.replica.core.term > 1
+            # Even in the first term, another node may have led a deleted topic of this name.
+            is_early = led.replica.core.term > 1 or len(self._broker.metadata.nodes()) > 1
         if is_early:
             raise Refusal(
                 Code.NOT_ENOUGH_REPLICAS,
