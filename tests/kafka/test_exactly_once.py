@@ -113,9 +113,8 @@ class Pipeline:
         killed.restart()
         killed.wait_ready()
 
-    def survive_crash(self, *more_arguments):
+    def survive_crash(self):
         """Kill the program during a transaction, and start it again."""
-        self._command = [*self._command, *more_arguments]
         with self.suspended_in_transaction():
             self.kill_program()
         self._start_again()
@@ -264,10 +263,7 @@ def test_quix_streams_counts_each_record_once(tmp_path):
         with running_pipeline(cluster, command) as pipeline:
             pipeline.survive_kills_of_nodes()
             pipeline.survive_stop_of_coordinator()
-            # Only a longer pause needs the settings of docs/guides/kafka-transactions.md.
-            pipeline.survive_crash(
-                "connections.max.idle.ms=10000", "topic.metadata.refresh.interval.ms=3000"
-            )
+            pipeline.survive_crash()
             pipeline.survive_unlisted_coordinator()
             pipeline.check_output()
 

@@ -2,7 +2,7 @@
 
 librdkafka caches the coordinator of a group. If that broker is listed and unreachable, a
 transactional producer asks for the new one. If it is no longer listed, the producer hangs
-(docs/design/metadata.md).
+until ``transactions/wake_ups.py`` closes one of its connections (docs/design/metadata.md).
 """
 
 import asyncio

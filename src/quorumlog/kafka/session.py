@@ -108,6 +108,8 @@ class Session:
         self._needs_permissions = needs_permissions
         self._is_admitted = False
         self._is_in_request = False
+        self._is_used = False
+        """It has had a request besides those of its handshake."""
         self._expired: SignIn | None = None
         """The login that has expired while the connection was idle."""
         self._port = port
@@ -146,6 +148,7 @@ class Session:
                 raise closing.cause
         finally:
             stop_observing()
+            self._node.transactions.wake_ups.forget_connection(closing.begin)
             closing.cause = None  # its traceback has the last request
             self._unanswered.close()
             self._peer.fetches.close()
@@ -328,6 +331,8 @@ class Session:
             return _refuse_version(header)
         if api.rule is OPEN and len(frame) > MAX_OPEN_REQUEST_BYTES:
             raise ProtocolError(f"{api.path} must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
+        if not self._is_used:
+            self._note_use(api.rule)
         await self._turns.begin(api, len(frame))
         node = self._node
         try:
@@ -371,6 +376,14 @@ class Session:
             return None if call.has_lost_login else call.frame_of(outcome)
         self._unanswered.add(outcome)
         return None
+
+    def _note_use(self, rule: CallRule) -> None:
+        wake_ups = self._node.transactions.wake_ups
+        if rule is OPEN:
+            wake_ups.note_handshake(self._closing.begin)
+        else:
+            wake_ups.forget_connection(self._closing.begin)
+            self._is_used = True
 
     def _admit(self, path: str, rule: CallRule) -> CheckedCall:
         """Check the credentials for one request. Raises Unauthenticated, with advice for Kafka's

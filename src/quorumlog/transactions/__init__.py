@@ -9,4 +9,5 @@ One table has all transactional ids (``protocol/transaction_keys.py``), and its 
 - ``deliveries`` knows which targets lack the end of a transaction, and ``ends`` takes it there.
 - ``pending_offsets`` is the part in a consumer group. That in a partition is in ``partition/``.
 - ``node`` is the way to the coordinator from any node, and ``sweep`` ends what that has lost.
+- ``wake_ups`` closes a connection of a producer that hangs before it sends its offsets.
 """

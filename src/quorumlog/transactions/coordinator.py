@@ -29,6 +29,7 @@ from quorumlog.transactions.rules import (
     NeedsProducerId,
     TransactionRefused,
 )
+from quorumlog.transactions.wake_ups import WakeUps
 
 _log = get_logger(__name__)
 
@@ -90,11 +91,13 @@ class Coordinator:
         send: Send,
         allocate_producer: Callable[[], Awaitable[tuple[int, int]]],
         wall_ms: Callable[[], int],
+        wake_ups: WakeUps | None = None,
     ) -> None:
         self.replica = replica
         self._send = send
         self._allocate_producer = allocate_producer
         self._wall_ms = wall_ms
+        self._wake_ups = wake_ups or WakeUps()
         self._table: LedTable | None = None
 
     async def initialize(
@@ -102,6 +105,7 @@ class Coordinator:
     ) -> Producer:
         """Fence the producers of an id, and return its next one. Their transactions have ended in
         all targets by then, so the new producer can read their results."""
+        self._wake_ups.forget(transactional_id)
         rule = partial(rules.initialize, sender=sender, timeout_ms=timeout_ms)
         table, entry = await self._decide(transactional_id, rule)
         earlier = table.deliveries.of(transactional_id)
@@ -121,6 +125,8 @@ class Coordinator:
     ) -> Confirmed:
         """Tell whether these targets belong to the sender's open transaction. With ``adds``, they
         are added to it first, in one write."""
+        if groups:
+            self._wake_ups.note_offsets(transactional_id)
         rule: _Rule = partial(rules.verify, sender=sender)
         if adds:
             rule = partial(rules.add, sender=sender, partitions=partitions, groups=groups)
@@ -141,6 +147,7 @@ class Coordinator:
         self, transactional_id: str, sender: Producer, *, is_commit: bool, raises_epoch: bool
     ) -> Producer:
         """Decide the sender's transaction, and return the producer of the next one."""
+        self._wake_ups.forget(transactional_id)
         rule = partial(rules.end, sender=sender, is_commit=is_commit, raises_epoch=raises_epoch)
         _, entry = await self._decide(transactional_id, rule)
         return entry.producer
@@ -192,6 +199,7 @@ class Coordinator:
         if self._table is None or not self._table.is_current:
             self._follow()
             self._table = LedTable(self.replica, self._send)
+            self._wake_ups.take_over(key for key, entry in self._table.open.items() if entry.groups)
         return self._table
 
     async def _decide(self, transactional_id: str, rule: _Rule) -> tuple[LedTable, Entry]:
@@ -238,6 +246,7 @@ class Coordinator:
     def _follow(self) -> None:
         if self._table is not None:
             self._table.deliveries.stop()
+            self._wake_ups.hand_over()
             self._table = None
 
     async def _step(self) -> float | None:

@@ -15,6 +15,7 @@ from quorumlog.tables.replica import TableReplica
 from quorumlog.transactions.coordinator import Confirmed, Coordinator, Held
 from quorumlog.transactions.ends import Ends
 from quorumlog.transactions.rules import Cause, TransactionRefused
+from quorumlog.transactions.wake_ups import WakeUps
 
 
 class NodeTransactions:
@@ -25,6 +26,7 @@ class NodeTransactions:
 
     def __init__(self, broker: Broker, calls: PeerCalls, relay: LeaderRelay) -> None:
         self.ends = Ends(broker, calls, relay)
+        self.wake_ups = WakeUps()
         self._broker = broker
         self._calls = calls
         self._relay = relay
@@ -34,7 +36,7 @@ class NodeTransactions:
         """Return the duty that runs beside this node's replica of the table."""
         broker = self._broker
         self._coordinator = Coordinator(
-            replica, self.ends.send, broker.allocate_producer, broker.cluster_time_ms
+            replica, self.ends.send, broker.allocate_producer, broker.cluster_time_ms, self.wake_ups
         )
         return self._coordinator.run()
 

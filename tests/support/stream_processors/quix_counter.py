@@ -1,7 +1,6 @@
 """Counts the keys of the topic "words" into "counts", exactly once.
 
-Arguments: the servers, the group, and a directory for the state. Further ones are settings of the
-producer, as NAME=VALUE.
+Arguments: the servers, the group, and a directory for the state.
 """
 
 import faulthandler
@@ -12,9 +11,8 @@ from quixstreams import Application
 # If the program hangs, the failed test shows where.
 faulthandler.dump_traceback_later(100, repeat=True)
 
-servers, group, directory, *settings = sys.argv[1:]
+servers, group, directory = sys.argv[1:]
 no_telemetry = {"enable.metrics.push": False}
-of_producer = dict(each.split("=") for each in settings)
 app = Application(
     servers,
     consumer_group=group,
@@ -24,7 +22,7 @@ app = Application(
     commit_interval=0.3,
     # With these ids, the next run does not wait for the timeouts of a killed one.
     consumer_extra_config=no_telemetry | {"group.instance.id": "only"},
-    producer_extra_config=no_telemetry | of_producer | {"transactional.id": "only"},
+    producer_extra_config=no_telemetry | {"transactional.id": "only"},
     consumer_poll_timeout=0.1,
 )
 

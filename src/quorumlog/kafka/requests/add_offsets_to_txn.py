@@ -17,6 +17,9 @@ from quorumlog.kafka.wire.messages.add_offsets_to_txn import (
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.transaction_keys import Producer
 
+_MAY_HANG: Final = 0
+"""librdkafka sends this version, and may then need ``transactions/wake_ups.py``."""
+
 
 async def _handle(call: Call, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse:
     calls.check_id(call, WRITE, request.transactional_id)
@@ -27,6 +30,9 @@ async def _handle(call: Call, request: AddOffsetsToTxnRequest) -> AddOffsetsToTx
         await call.node.transactions.coordinator().confirm(
             request.transactional_id, sender, (), [request.group_id], adds=True
         )
+    if call.version == _MAY_HANG:
+        wake_ups = call.node.transactions.wake_ups
+        wake_ups.expect_offsets(request.transactional_id, call.peer.closing.begin)
     return AddOffsetsToTxnResponse()
 
 
