@@ -201,6 +201,18 @@ async def test_a_new_topic_is_shared_by_the_members_with_its_pattern_at_once(wir
 
 
 @on_one_node
+async def test_topics_that_are_created_between_heartbeats_come_in_one_assignment(wire, client):
+    a, b = await joined(wire, "a", "b", subscribed_topic_names=(), subscribed_topic_regex="new.*")
+    for topic, member in (("new", a), ("newer", b)):
+        await client.create_topic(topic, 2)
+        await member.beat()
+        assert not member.owned
+    for member in (a, b):
+        await member.beat()
+        assert len(member.owned) == 2
+
+
+@on_one_node
 async def test_a_new_topic_does_not_wait_long_for_a_silent_member(wire, client):
     a, _ = await joined(wire, "a", "b", subscribed_topic_names=(), subscribed_topic_regex="new.*")
     await client.create_topic("new", 4)
@@ -208,6 +220,16 @@ async def test_a_new_topic_does_not_wait_long_for_a_silent_member(wire, client):
     await asyncio.sleep(3)
     await a.beat()
     assert a.partitions == ALL
+
+
+@on_one_node
+async def test_names_are_assigned_before_a_pattern_that_is_new_to_the_group(wire, client):
+    await client.create_topic("new", 2)
+    a = NewMember(wire, "a", subscribed_topic_regex="new")
+    await a.beat()
+    assert len(a.owned) == 4
+    await a.beat()
+    assert len(a.owned) == 6
 
 
 @on_one_node

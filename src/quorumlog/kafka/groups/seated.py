@@ -199,6 +199,9 @@ class SeatedGroup:
             if same is not None:
                 raise fenced(beat.instance)
         known = static or same
+        if beat.names and all(each.pattern != beat.pattern for each in self.members.values()):
+            # As in Kafka, the topics of a new pattern follow the named ones, a heartbeat later.
+            beat = beat._replace(matches=None)
         member = _with_fields(SeatedMember(beat.id, 0, beat.instance), beat)
         self.admit(member, known, now_s)
         self.follow_seat(member, now_s)
@@ -248,9 +251,9 @@ class SeatedGroup:
     def _follow_subscription(
         self, member: SeatedMember, beat: Heartbeat, now_s: float
     ) -> SeatedMember:
-        """All members with one pattern subscribe to a new topic at once, or the first would get all
-        its partitions. Only a member's own heartbeat shows that it may describe the topic, so the
-        topic waits for theirs, for two intervals at most."""
+        """All members with one pattern subscribe to new topics at once, or the first would get all
+        their partitions. Only a member's own heartbeat shows that it may describe a topic, so the
+        topics wait for those of the others, for two intervals at most."""
         changed = _with_fields(copy(member), beat)
         new = set(beat.matches or ()).difference(member.topics)
         found = self._found.pop(member.id, None)
@@ -262,16 +265,14 @@ class SeatedGroup:
             for each in self.members.values()
             if each.pattern == member.pattern and each is not member and each.epoch != AWAY
         ]
-        ready = set(new)
-        for other in others if now_s < due_s else ():
-            ready -= ready.difference(self._found_by(other), other.topics)
-        waiting = new - ready
-        changed.topics = [topic for topic in changed.topics if topic not in waiting]
+        if now_s < due_s and any(new.difference(self._found_by(it), it.topics) for it in others):
+            changed.topics = [topic for topic in changed.topics if topic not in new]
+            member = self._update(member, changed)
+            self._found[member.id] = _Found(new, due_s)
+            return member
         member = self._update(member, changed)
-        if waiting:
-            self._found[member.id] = _Found(waiting, due_s)
         for other in others:
-            if added := ready & self._found_by(other):
+            if added := new & self._found_by(other):
                 with suppress(Refusal):  # its own heartbeat will be refused
                     self._update(other, replace(other, topics=sorted(added.union(other.topics))))
         return member
