@@ -12,6 +12,7 @@ from support.coordinators import in_cluster, new_client
 from support.group_members import send
 from support.kafka_groups import (
     TABLE,
+    NewMember,
     become_member,
     commit,
     committed,
@@ -251,3 +252,28 @@ async def test_dropping_a_topic_removes_the_notes_of_its_commits(scene):
     await scene.commit(1)
     await scene.client.group("g").drop_topic("orders")
     assert await scene.client.table(TABLE).list("kafka/commit/") == []
+
+
+@pytest.mark.parametrize("commits_elsewhere", [False, True])
+def test_a_native_member_skips_nothing_that_a_running_kafka_member_has_left(commits_elsewhere):
+    """Its commits in other partitions say nothing about those that it gives up."""
+
+    async def test(scene):
+        await scene.client.create_topic("other", 1)
+        member = NewMember(scene.wire, "a")
+        await member.beat()
+        await scene.send(b"unread", 0, 1, 2)
+        await send(scene.client, "other", [b"old"], 0)
+        await asyncio.sleep(0.1)
+        async with scene.client.group_consumer(["orders", "other"], "g", start="latest") as native:
+            found = await drain(native)
+            while await member.beat() or len(member.partitions) == 3:
+                await asyncio.sleep(0.1)
+            if commits_elsewhere:
+                kept, who = min(member.partitions), (member.epoch, "a")
+                assert await commit(scene.wire, kept, OLD, who, version=9) == Code.NONE
+            assert await member.beat(epoch=-1) == Code.NONE
+            found += await drain(native)
+        assert found == [(partition, b"unread") for partition in range(3)]
+
+    run(test)

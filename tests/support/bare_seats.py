@@ -55,7 +55,7 @@ class BareCoordinator:
         def new_id(client_id):
             return f"classic-{next(numbers)}"
 
-        self.seats = Seats(self.replica, metadata, "")
+        self.seats = Seats(self.replica, metadata, "", SimpleNamespace(wall_ms=lambda: 0))
         self.seats.lease = LEASE
         self.seated = SeatedGroup(self.seats, now_s)
         self.group = Group(new_id)

@@ -47,7 +47,7 @@ IGNORED_BY_RELEASE_0_7 = {
     *("key checks-ranges", "key letter-round/", "key letter-marks/"),  # test_dead_letters.py
     *("key skip/", "key stuck/"),
     # test_new_protocol_with_0_7.py
-    *("key kafka/seated", "key kafka/epoch", "key kafka/setting/"),
+    *("key kafka/seated", "key kafka/epoch", "key kafka/setting/", "key kafka/since"),
 }
 """Only new names in a released format belong here, with a test that earlier releases keep them and
 work as before."""

@@ -34,6 +34,7 @@ key                                 value
 ``kafka/seated``                    empty. The node has assigned the group's last members
 ``kafka/epoch``                     the last epoch or token of such a member
 ``kafka/setting/`` name             milliseconds: :mod:`quorumlog.kafka.groups.timing`
+``kafka/since``                     :class:`KafkaSince`. It ends with the group's lease
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
 ``kafka/commit/`` source            :class:`~quorumlog.protocol.commit_notes.CommitNote`
@@ -90,6 +91,7 @@ KAFKA_MEMBERS: Final = "kafka/members"
 KAFKA_SEATED: Final = "kafka/seated"
 KAFKA_EPOCH: Final = "kafka/epoch"
 KAFKA_SETTING: Final = "kafka/setting/"
+KAFKA_SINCE: Final = "kafka/since"
 KAFKA_GENERATION: Final = "kafka/generation"
 KAFKA_TYPE: Final = "kafka/type"
 KAFKA_COMMIT: Final = "kafka/commit/"
@@ -186,6 +188,13 @@ class KafkaSeat(NamedTuple):
     assignor: str
 
 
+class KafkaSince(NamedTuple):
+    """The wall time at which members of Kafka's protocol with seats got each of these topics."""
+
+    topics: list[str]
+    times_ms: list[int]
+
+
 class Owner(NamedTuple):
     """The member that has a partition. ``token`` is 0 while the partition waits for the next member
     of its seat."""
@@ -232,6 +241,12 @@ def decode(kind: type[T], data: bytes | None) -> T | None:
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
     return kind._make(values) if all(map(_fits, values, kind.__annotations__.values())) else None
+
+
+def times_in(data: bytes | None) -> dict[str, int]:
+    """The times in a :class:`KafkaSince`, by topic."""
+    since = decode(KafkaSince, data)
+    return {} if since is None else dict(zip(since.topics, since.times_ms, strict=False))
 
 
 def _fits(value: Any, kind: Any) -> bool:

@@ -26,6 +26,9 @@ The newest note of the topic decides which rule applies::
     without a time (release 0.3)                   ``start``; or its first record, if a native
                                                    member has committed since
 
+Members of Kafka's new protocol can share the group, and go on committing in other partitions. So
+that time is at most the one at which they got the topic (``KAFKA_SINCE``).
+
 The position is stored at once, so that a later member of either kind continues there.
 
 A *position* is the next offset that the group reads in a partition. It is a key in the group's
@@ -142,7 +145,10 @@ class MissingPositions:
             has_later_native = any(each > newest.revision for each in native_revisions)
             await self._put(missing, ["earliest"] if has_later_native else [self._start], entries)
             return
-        starts: list[Start] = [self._start, _EPOCH + timedelta(milliseconds=note.time_ms)]
+        since = await self._table.get(keys.KAFKA_SINCE)
+        times_ms = keys.times_in(None if since is None else since.value)
+        time_ms = min(note.time_ms, times_ms.get(source.topic, note.time_ms))
+        starts: list[Start] = [self._start, _EPOCH + timedelta(milliseconds=time_ms)]
         # A tool has changed a group of native members, which had a position in every partition. So
         # this one was added, unless the tool has deleted its position.
         has_earlier_native = any(each < newest.revision for each in native_revisions)

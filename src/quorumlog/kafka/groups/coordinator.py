@@ -139,7 +139,7 @@ class LedGroup:
         self._term = replica.term
         self._now_s = asyncio.get_running_loop().time
         self.group = Group(new_id, limits.INITIAL_DELAY_MS / 1000)
-        self._seats = Seats(replica, metadata, self.scope)
+        self._seats = Seats(replica, metadata, self.scope, port.owner.clock)
         """It has the lease of the members, by its number in the rows, or 0. The id of the lease in
         commands is greater by ``_first_token``."""
         self.seated = SeatedGroup(self._seats, self._now_s())

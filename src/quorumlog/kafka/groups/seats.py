@@ -21,10 +21,11 @@ from quorumlog.groups.ports import Layout
 from quorumlog.kafka.groups import rebalance, stored, timing
 from quorumlog.kafka.groups.stored import Write
 from quorumlog.metadata.state import MetadataState
+from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Source
 from quorumlog.protocol.kafka_assignments import AWAY_EPOCH, CONSUMER
-from quorumlog.protocol.table_limits import MAX_OPERATIONS
+from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES
 from quorumlog.tables.replica import TableReplica
 
 AWAY: Final = AWAY_EPOCH
@@ -98,7 +99,10 @@ class Seats:
         is_moving: some partitions are on their way to other members.
     """
 
-    def __init__(self, replica: TableReplica, metadata: MetadataState, scope: str) -> None:
+    def __init__(
+        self, replica: TableReplica, metadata: MetadataState, scope: str, clock: Clock
+    ) -> None:
+        self._clock = clock
         self._replica = replica
         self._metadata = metadata
         self._scope = scope
@@ -146,6 +150,7 @@ class Seats:
                 Write(keys.seat_key(member.seat, OWNS, each), owner) for each in member.assigned
             ]
             writes.append(self._write_of(member))
+        self._note_since(write.key for write in writes if write.value)
         # The mark comes last. Until then, the next coordinator continues with the classic group.
         self._append(
             *writes,
@@ -266,6 +271,7 @@ class Seats:
             self._append(*self._of_deleted_topics())
             self._purged_at = self._metadata.applied_index
         steps = list(islice(assignor.needed_writes(state, self._layouts, scope), MAX_OPERATIONS))
+        self._note_since(step.key for step in steps if step.value)
         assignor.append_writes(self._replica, steps, scope)
         self._is_due = len(steps) == MAX_OPERATIONS
         self.is_moving = any(self._count(f"{seat}{GIVES}/") for seat in self._seat_prefixes())
@@ -285,6 +291,22 @@ class Seats:
             seat, slash, _ = key.removeprefix(seats).partition(b"/")
             yield f"{keys.SEAT}{seat.decode()}/"
             after = seats + seat + (b"/\xff" if slash else b"\0")
+
+    def _note_since(self, new_keys: Iterable[str]) -> None:
+        """Store when Kafka's seats first get a topic. In a partition without a commit, a native
+        member skips no later record (``client/groups/missing_positions.py``)."""
+        given = (keys.parse_seat_key(key) for key in new_keys if key.startswith(keys.SEAT + "k"))
+        topics = {source.topic for _, _, source in filter(None, given)}
+        if not topics:
+            return
+        row = self._replica.state.rows.get((self._scope + keys.KAFKA_SINCE).encode())
+        known = keys.times_in(None if row is None else row.value)
+        times_ms = dict.fromkeys(sorted(topics), self._clock.wall_ms())
+        times_ms |= {topic: known[topic] for topic in (*topics, *self._topics) if topic in known}
+        if row is None or row.lease != self.lease or times_ms != known:
+            value = keys.encode(keys.KafkaSince(list(times_ms), list(times_ms.values())))
+            if len(value) <= MAX_VALUE_BYTES:
+                self._append(Write(keys.KAFKA_SINCE, value, self.lease))
 
     @property
     def is_unsettled(self) -> bool:
