@@ -49,6 +49,20 @@ class Difference(Enum):
     SETTINGS_OF_KAFKA_3 = "Settings and segment sizes that only Kafka 3 takes are accepted too."
     SETTINGS_OF_RELEASE_0_3 = "So are some values that Kafka refuses"
     SHORT_SESSIONS = "A consumer may have a `session.timeout.ms` from 1 s, and in Kafka from 6 s."
+    HEARTBEATS_ARE_FREQUENT = (
+        "In the new group protocol, members send a heartbeat each second, and in Kafka every 5 s."
+    )
+    FORGOTTEN_MEMBERS_REJOIN = (
+        "A member whose group was deleted or has become classic gets `UNKNOWN_MEMBER_ID`, and joins"
+        " again. Kafka's `GROUP_ID_NOT_FOUND` can stop it."
+    )
+    STATIC_MEMBERS_REJOIN = (
+        "A fenced static member can join again. Kafka stops it with `UNRELEASED_INSTANCE_ID`."
+    )
+    CLASSIC_MEMBERS_COMMIT_THEIR_OWN = (
+        "Beside members of the new protocol, a classic one cannot commit in another member's "
+        "partition, whose offset it could rewind."
+    )
     ENDS_TAKE_NO_OFFSET = "A commit or an abort takes no offset"
     ABORTED_BYTES_DO_NOT_COUNT = "`retention.bytes` does not count open and aborted records"
     GROUPS_ARE_NOT_DESCRIBED = "A description does not show the groups of a transaction."

@@ -290,7 +290,7 @@ class LedGroup:
         member_key = keys.KAFKA_MEMBER + who.id
         with self.changing() as (_, now_s):
             if self.seated.members:
-                member = self.seated.member(who)
+                member = self.seated.member(Identity(who.id))  # Kafka ignores the instance here
                 if member.classic is None:
                     self.seated.check_commit(member, generation, sources)
                 else:

@@ -35,7 +35,8 @@ class State(StrEnum):
 
 @dataclass(slots=True)
 class ShownMember:
-    """A member of Kafka's protocol, or a native one. ``assigned`` omits recalled partitions."""
+    """A member of Kafka's protocol, or a native one. As in Kafka, the first kind has a partition
+    in ``assigned`` until it has released it."""
 
     token: int
     member: SeatedMember | keys.Member
@@ -125,7 +126,9 @@ def _overview(
 def _member(key: str, value: bytes | None) -> ShownMember | None:
     if key.startswith(keys.KAFKA_MEMBER):
         kafka = seats.decode(value)
-        return None if kafka is None else ShownMember(kafka.token, kafka, set(kafka.assigned))
+        if kafka is None:
+            return None
+        return ShownMember(kafka.token, kafka, {*kafka.assigned, *kafka.revoking})
     token, native = keys.number_of(key.removeprefix(keys.MEMBER)), keys.decode(keys.Member, value)
     return None if token is None or native is None else ShownMember(token, native)
 

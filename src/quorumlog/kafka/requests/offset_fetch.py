@@ -19,7 +19,7 @@ from typing import Final
 from quorumlog.access.call_rules import STORED
 from quorumlog.errors import NotFound, PermissionDenied, QuorumlogError, Unavailable
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.groups import calls
+from quorumlog.kafka.groups import calls, overview
 from quorumlog.kafka.groups.limits import MAX_PARTITIONS
 from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.groups.positions import Commit, Positions
@@ -84,10 +84,10 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
 
 async def _check_member(call: Call, asked: OffsetFetchRequestGroup) -> None:
     """From version 9 on, a member of the new protocol names itself, and asks its coordinator."""
-    if asked.member_id and asked.member_epoch >= 0:
+    if asked.member_id is not None or asked.member_epoch >= 0:
         led = await call.node.groups.find(await calls.checked_table(call, READ, asked.group_id))
-        if led is not None and led.seated.members:
-            led.seated.check_fetch(asked.member_id, asked.member_epoch)
+        if led is not None and overview.is_seated(led.replica.state, led.scope):
+            led.seated.check_fetch(asked.member_id or "", asked.member_epoch)
 
 
 def _size_of(results: _Results) -> int:
