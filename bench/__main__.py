@@ -17,7 +17,7 @@ def main() -> int:
         "parts",
         nargs="*",
         metavar="part",
-        help=f"{', '.join(PARTS)}; all but the last five if none",
+        help=f"{', '.join(PARTS)}; all but the last six if none",
     )
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the work, once; publishes nothing"

@@ -24,6 +24,7 @@ from bench.overload.measure import measure_overload
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.plain import measure_plain
+from bench.rebalance import measure_rebalance
 from bench.records import measure_records
 from bench.report import Report, publish, render
 from bench.scenarios import measure_large_cluster, measure_stalls
@@ -90,6 +91,7 @@ PARTS: Final[dict[str, Measure]] = {
     "handlers": _table_of(measure_handlers),
     "failing_handlers": _table_of(measure_failing_handlers),
     "plain": _table_of(measure_plain),
+    "rebalance": _table_of(measure_rebalance),
     "relay": _table_of(measure_one_address),
     "soak": measure_soak,
 }

@@ -16,6 +16,7 @@ from quorumlog import Client
 from quorumlog.log.format.batch import HEADER_SIZE, Kind, decode_header
 from support.benchmark_pages import copy_pages, section_of
 from support.database_servers import find_postgresql
+from support.kafka_java import needs_java
 
 
 @pytest.mark.cluster
@@ -33,6 +34,7 @@ from support.database_servers import find_postgresql
         ("partitions", 5),
         ("workers", 1),
         ("relay", 3),
+        pytest.param("rebalance", 5, marks=[needs_java, pytest.mark.timeout(600)]),
         pytest.param("failing_handlers", 9, marks=pytest.mark.timeout(600)),
     ],
 )
