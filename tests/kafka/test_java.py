@@ -316,7 +316,7 @@ def test_the_group_tool_manages_a_group(cluster, client):
 @pytest.mark.parametrize(
     ("feature", "message"),
     [
-        ("consumer-protocol", "group.protocol=classic"),
+        ("assignor", "UnsupportedAssignorException"),
         ("share-groups", "does not support the share group protocol"),
     ],
 )

@@ -212,7 +212,7 @@ def _served_paths(address: str) -> Iterator[tuple[str, str]]:
 
 def _kafka_requests(address: str) -> Iterator[tuple[str, list[int]]]:
     """The key of each request that the node offers to all clients, with its lowest and its highest
-    version. Release 0.3 also offered ConsumerGroupHeartbeat to librdkafka, only to refuse it."""
+    version. Release 0.3 offered ConsumerGroupHeartbeat only to librdkafka."""
     api_versions, version, correlation_id, no_client_id = 18, 0, 1, -1
     request = struct.pack(">hhih", api_versions, version, correlation_id, no_client_id)
     host, _, port = address.rpartition(":")

@@ -25,8 +25,9 @@ public class Unsupported {
   private static void use(String feature, Map<String, Object> settings) {
     var text = new StringDeserializer();
     switch (feature) {
-      case "consumer-protocol" -> {
+      case "assignor" -> {
         settings.putAll(Map.of("group.id", "new", "group.protocol", "consumer"));
+        settings.put("group.remote.assignor", "own");
         try (var consumer = new KafkaConsumer<>(settings, text, text)) {
           consumer.subscribe(List.of("t"));
           while (true) {
