@@ -59,6 +59,10 @@ class Difference(Enum):
     STATIC_MEMBERS_REJOIN = (
         "A fenced static member can join again. Kafka stops it with `UNRELEASED_INSTANCE_ID`."
     )
+    RETRIES_NEED_NO_PARTITIONS = (
+        "A member that has missed a response keeps its partitions even if its retry omits them, as "
+        "librdkafka's does. Kafka fences it."
+    )
     CLASSIC_MEMBERS_COMMIT_THEIR_OWN = (
         "Beside members of the new protocol, a classic one cannot commit in another member's "
         "partition, whose offset it could rewind."

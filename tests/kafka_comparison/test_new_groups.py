@@ -176,7 +176,8 @@ async def test_epochs_and_lost_responses(single, topic):
             while len(answered.owned) < len(ALL):
                 a = answered.copy()
                 assert await answered.beat() == OK
-            seen("the previous epoch without partitions", await a.copy().send(), FENCED)
+            known = Difference.RETRIES_NEED_NO_PARTITIONS.here(OK)
+            seen("the previous epoch without partitions", await a.copy().send(), FENCED, known)
             foreign = {(topic_id, 9) for topic_id, _ in a.owned}
             seen("with a partition of others", await a.copy().send(owned=foreign), FENCED)
             answers = await a.send_all(), a.partitions, a.epoch == answered.epoch
