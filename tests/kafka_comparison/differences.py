@@ -63,6 +63,10 @@ class Difference(Enum):
         "A member that has missed a response keeps its partitions even if its retry omits them, as "
         "librdkafka's does. Kafka fences it."
     )
+    STICKY_MEMBERS_UPGRADE = (
+        "librdkafka's `cooperative-sticky` members can change to the new protocol one at a time. "
+        "Kafka refuses that."
+    )
     CLASSIC_MEMBERS_COMMIT_THEIR_OWN = (
         "Beside members of the new protocol, a classic one cannot commit in another member's "
         "partition, whose offset it could rewind."

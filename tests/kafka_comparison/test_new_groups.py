@@ -402,6 +402,10 @@ async def test_classic_groups_that_cannot_change(single, topic):
                 await old.leave()
                 seen(f"after those with their own {what}", await new.join(), OK)
                 await new.leave()
+            old = ClassicConsumer(wire, topic, ALL, protocol="cooperative-sticky", user_data=b"own")
+            await old.join()
+            known = Difference.STICKY_MEMBERS_UPGRADE.here(OK)
+            seen("with the data that librdkafka sends", await new.join(), NOT_FOUND, known)
 
     await single.compare(scenario)
 

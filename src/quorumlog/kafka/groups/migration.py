@@ -15,6 +15,7 @@ a classic member cannot commit in a partition that another seat has.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
+from typing import Final
 
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits
@@ -38,6 +39,9 @@ from quorumlog.kafka.groups.subscriptions import owned_in, topics_in
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.kafka_assignments import CONSUMER, encode_assignment, partitions_at
+
+_ECHOES_DATA: Final = "cooperative-sticky"
+"""With this assignor, librdkafka returns each member's own data to it, which the member ignores."""
 
 
 class ClassicMembers:
@@ -203,7 +207,8 @@ def _check_can_be_seated(classic: Group) -> None:
         raise Refusal(Code.GROUP_ID_NOT_FOUND, "the members of the group are not consumers")
     for member in classic.members.values():
         _, end = partitions_at(member.assignment, 2)
-        if int.from_bytes(member.assignment[end : end + 4], signed=True) > 0:
+        has_data = int.from_bytes(member.assignment[end : end + 4], signed=True) > 0
+        if has_data and classic.protocol != _ECHOES_DATA:
             raise Refusal(
                 Code.GROUP_ID_NOT_FOUND,
                 "the classic members of the group have an assignor with data of its own: stop "
