@@ -35,6 +35,7 @@ from quorumlog.kafka.errors import Refusal, code_of, lost_login_in
 from quorumlog.kafka.fetch_session import FetchSession, FetchSessions
 from quorumlog.kafka.groups.coordinator import Coordinator
 from quorumlog.kafka.largest_time import LargestTimes
+from quorumlog.kafka.request_memory import Hold, RequestMemory
 from quorumlog.kafka.scram import Login
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.frames import response_frame
@@ -63,8 +64,6 @@ OPEN: Final = CallRule(callers=Callers.ALL)
 
 CALL_TIMEOUT_S: Final = 30.0
 """The time limit for each call of a native client."""
-_LARGE_REQUESTS: Final = 8
-"""A request is *large* above ``LARGE_REQUEST_BYTES`` of the session."""
 _CODEC_WARNING_INTERVAL_S: Final = 60.0
 
 _log = get_logger(__name__)
@@ -82,7 +81,7 @@ class KafkaNode:
         segment_bytes: the size of the segments of a topic without a size of its own.
         tenants: the quotas of rates and connections.
         directory: the data directory, which tools show.
-        large_requests: limits how many large requests are in memory at a time.
+        request_memory: limits the bytes of the requests that connections keep.
         fetch_sessions: limits the partitions that connections remember.
         largest_times: searches partitions for their records with the largest time.
         codec_warnings: limits the log lines about a missing compression library.
@@ -102,18 +101,17 @@ class KafkaNode:
     segment_bytes: int = 64 * 1024 * 1024
     tenants: Tenants = field(default_factory=lambda: Tenants(Gate()))
     directory: str = ""
-    large_requests: asyncio.Semaphore = field(
-        default_factory=lambda: asyncio.Semaphore(_LARGE_REQUESTS)
-    )
     fetch_sessions: FetchSessions = field(default_factory=FetchSessions)
     largest_times: LargestTimes = field(default_factory=LargestTimes)
     codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
     transactions: NodeTransactions = field(kw_only=True)
     intake: Intake = field(default_factory=Intake, kw_only=True)
+    request_memory: RequestMemory = field(init=False)
     groups: Coordinator = field(init=False)
     topic_rules: TopicRules = field(init=False)
 
     def __post_init__(self) -> None:
+        self.request_memory = RequestMemory(self.broker.budgets.kafka_request_bytes)
         own = Credentials(is_node=True)
         self.groups = Coordinator(self.broker, lambda: self.clients(own, CALL_TIMEOUT_S))
         self.topic_rules = TopicRules(self.broker)
@@ -164,6 +162,7 @@ class Peer:
         is_refused: the connection ends after the present response.
         client: the native client that acts for it, once a request has needed one.
         has_left: it has closed the connection, and may have sent later requests on another one.
+        hold: the memory of its present request.
     """
 
     credentials: Credentials
@@ -178,6 +177,7 @@ class Peer:
     is_refused: bool = False
     client: AsyncClient | None = None
     has_left: bool = False
+    hold: Hold = field(default_factory=Hold)
 
 
 @dataclass(slots=True)

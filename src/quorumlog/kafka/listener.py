@@ -17,7 +17,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.session import ADMISSION_S, Session
-from quorumlog.kafka.stream import Stream
+from quorumlog.kafka.stream import READ_BYTES, MeteredReads, Stream
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.tasks import Tasks
@@ -60,6 +60,7 @@ class Listener:
         self._uses_tokens = uses_tokens
         self._accepts_clear_text = accepts_clear_text
         self._loop = asyncio.get_running_loop()
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self._warnings = RateLimit(_LOG_INTERVAL_S)
         self._accepting, self._serving = Tasks(), Tasks()
         self._sessions: dict[Session, asyncio.Future[None]] = {}
@@ -91,8 +92,9 @@ class Listener:
                 self._serving.start(self._serve(accepted, *remote[:2]), "kafka-connection")
 
     async def _serve(self, accepted: socket.socket, origin: str, port: int) -> None:
+        stream = Stream(self._node.request_memory.unread)
         try:
-            await self._run_session(accepted, origin, port)
+            await self._run_session(accepted, stream, origin, port)
         except* (QuorumlogError, ssl.SSLError) as errors:
             self._warn(origin, error_text(errors.exceptions[0]))
         except* (OSError, EOFError):
@@ -100,11 +102,14 @@ class Listener:
         except* Exception as errors:  # a bug of a handler must not affect the node
             _log.error("kafka_request_failed", exc_info=errors.exceptions[0])
         finally:
+            stream.close()
             self._free.release()
 
-    async def _run_session(self, accepted: socket.socket, origin: str, port: int) -> None:
+    async def _run_session(
+        self, accepted: socket.socket, stream: Stream, origin: str, port: int
+    ) -> None:
         """Set up one connection, with TLS if it applies, and serve its requests until it ends."""
-        stream = Stream()
+        unread = self._node.request_memory.unread
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             context = self._context
@@ -112,7 +117,7 @@ class Listener:
                 context = None
             # With TLS, uvloop returns another protocol than this one.
             transport, _ = await self._loop.connect_accepted_socket(
-                lambda: stream,
+                lambda: stream if context else MeteredReads(stream, unread, self._buffer),
                 accepted,
                 ssl=context,
                 ssl_handshake_timeout=ADMISSION_S if context else None,

@@ -9,7 +9,8 @@ all earlier ones. One that waits for a commit goes to :mod:`.unanswered`.
 
 The task does not wait between requests that have arrived. So their batches are appended in one turn
 of the event loop, and share the node's flush and its frames to other nodes. While the node is
-overloaded, each request waits for its turn before it is decoded (:mod:`.turns`).
+overloaded, each request waits for its turn before it is decoded (:mod:`.turns`). A request
+that is not small is read only when there is memory for it (:mod:`.request_memory`).
 
 A caller is *admitted* once a request has shown that its credentials are accepted. If the node needs
 credentials, a connection gets only small requests and a few seconds until then, so that strangers
@@ -35,7 +36,7 @@ from quorumlog.access.checked_call import CheckedCall
 from quorumlog.access.needs import HOW_TO_AUTHENTICATE
 from quorumlog.access.quotas import connections
 from quorumlog.broker.response_memory import UNCOUNTED_BYTES, Transfer
-from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
+from quorumlog.errors import Overloaded, ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.apis import APIS
 from quorumlog.kafka.appending import Appender
@@ -44,14 +45,17 @@ from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.fetch_session import FetchSession
 from quorumlog.kafka.pacing import Pacing
+from quorumlog.kafka.request_memory import FREE_BYTES, HEAD_BYTES, Pool, read_head
 from quorumlog.kafka.requests import sasl_authenticate, sasl_handshake
 from quorumlog.kafka.requests.api_versions import unsupported_version
+from quorumlog.kafka.requests.produce import ROOM_WAIT_S, ROOM_WAIT_WITHOUT_ACKS_S
 from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.turns import Turns, outlives_client
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
-from quorumlog.runtime.intake import LARGE_BYTES
+from quorumlog.kafka.wire.messages.produce import ProduceRequest
+from quorumlog.runtime.intake import LARGE_BYTES, PERMIT_S
 from quorumlog.runtime.scheduler import CLIENT, Work, defer, defer_if_long
 from quorumlog.types import Buffer
 
@@ -75,7 +79,11 @@ _USE_SASL: Final = (
 
 _BULK_BYTES: Final = 256 * 1024
 """A larger request is work that can wait from its first step on."""
+_MEMORY_GRACE_S: Final = 5.0
+"""A request waits this much longer for memory than the batches before it wait for room. So it is
+usually read in the end, and its client learns the cause."""
 _SIZE_BYTES: Final = 4
+_PRODUCE_KEY: Final = ProduceRequest.KEY.to_bytes(2)
 _SASL_KEYS: Final = (sasl_handshake.API.request.KEY, sasl_authenticate.API.request.KEY)
 
 
@@ -153,6 +161,7 @@ class Session:
             self._unanswered.close()
             self._peer.fetches.close()
             self._peer.fetches.hold.release()
+            self._peer.hold.lapse.close()
             self._idle_limit.close()
             self._transfer_limit.close()
             self._stream.close()
@@ -199,13 +208,10 @@ class Session:
             size_bytes = int.from_bytes(stream.take(_SIZE_BYTES))
             if size_bytes > MAX_OPEN_REQUEST_BYTES:
                 self._check_size(size_bytes)
-            if size_bytes <= LARGE_BYTES:
+            if size_bytes <= FREE_BYTES:
                 await self._take(size_bytes)
-            elif size_bytes <= LARGE_REQUEST_BYTES:
-                await self._take_with_permit(size_bytes)
             else:
-                async with self._node.large_requests:
-                    await self._take_with_permit(size_bytes)
+                await self._take_with_memory(size_bytes)
             if self._unanswered.is_full:
                 await self._unanswered.wait_for_room()
             # So a client that does not read has few responses in memory, however many it asks for.
@@ -267,12 +273,50 @@ class Session:
         if not self._may_stay():
             self._admit("/kafka", CHECKED)
 
-    async def _take_with_permit(self, size_bytes: int) -> None:
-        permit = await self._node.intake.permit(size_bytes)
+    async def _take_with_memory(self, size_bytes: int) -> None:
+        stream, hold, memory = self._stream, self._peer.hold, self._node.request_memory
+        if not self._is_used:  # no handshake is this large
+            self._note_use(CHECKED)
+        if stream.unread_bytes < HEAD_BYTES:
+            await self._receive(HEAD_BYTES, self._transfer_limit, TRANSFER_S)
+        is_produce = stream.peek(len(_PRODUCE_KEY)) == _PRODUCE_KEY
+        pool = memory.batches if is_produce else memory.others
+        is_large, permit = False, None
         try:
+            if size_bytes > LARGE_REQUEST_BYTES:
+                is_large = await pool.large_requests.acquire()
+            if not hold.try_take(pool, size_bytes):
+                await self._wait_for_memory(pool)
+            if size_bytes > LARGE_BYTES:
+                permit = await self._node.intake.permit(size_bytes)
+            if stream.unread_bytes < size_bytes:
+                hold.lapse.set(self._loop.time() + PERMIT_S)
+                await self._receive(size_bytes, self._transfer_limit, TRANSFER_S)
+                hold.note_arrival()
+            if hold.waited_s and self._peer.has_left:
+                self._turns.is_abandoned = True
             await self._take(size_bytes)
         finally:
-            permit.close()
+            hold.release()
+            if permit is not None:
+                permit.close()
+            if is_large:
+                pool.large_requests.release()
+
+    async def _wait_for_memory(self, pool: Pool) -> None:
+        """Raises Overloaded, or Unavailable if the connection has to close."""
+        await self._stream.fill(HEAD_BYTES)  # raises if the input was discarded meanwhile
+        topic, is_answered = read_head(self._stream.peek(HEAD_BYTES))
+        # A connection that is not read cannot notice that its client has left.
+        limit_s = (ROOM_WAIT_S if is_answered else ROOM_WAIT_WITHOUT_ACKS_S) + _MEMORY_GRACE_S
+        try:
+            async with asyncio.timeout(limit_s), self._closing.interrupts():
+                await self._peer.hold.wait(pool, topic)
+        except TimeoutError:
+            raise Overloaded(
+                f"a request has waited {limit_s:.0f} s for memory, which other waiting requests "
+                "hold: check the disks, the leaders and the quotas"
+            ) from None
 
     async def _take(self, size_bytes: int) -> None:
         """Read the frame whose size has just arrived, handle it, and send or queue its response."""
@@ -289,8 +333,10 @@ class Session:
             response: list[Buffer] | None = [self._take_bare_token(frame)]
         else:
             self._is_in_request = True
+            beginning = self._begin(frame)
+            del frame  # the handler may wait, and needs only the decoded request
             try:
-                response = await self._begin(frame)
+                response = await beginning
             finally:
                 self._turns.end()
             self._is_in_request = False
@@ -333,7 +379,8 @@ class Session:
             raise ProtocolError(f"{api.path} must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
         if not self._is_used:
             self._note_use(api.rule)
-        await self._turns.begin(api, len(frame))
+        size_bytes = len(frame)
+        await self._turns.begin(api, size_bytes)
         node = self._node
         try:
             # Kafka too ends the connection of a caller that has not authenticated.
@@ -342,6 +389,7 @@ class Session:
         except QuorumlogError as error:
             node.requests.count_error(api.path, error.reason)
             raise
+        del frame, reader
         if self._turns.is_abandoned and not outlives_client(request):
             return None
         call = Call(
@@ -351,13 +399,16 @@ class Session:
             header.version,
             header.client_id,
             header.correlation_id,
-            len(frame),
+            size_bytes,
             arrived_s,
             checked,
         )
         is_booked = api.rule is not OPEN and node.tenants.rates.are_set
         if is_booked:
-            await self._pacing.begin(call, request, is_large=len(frame) > LARGE_REQUEST_BYTES)
+            await self._pacing.begin(call, request, is_large=size_bytes > LARGE_REQUEST_BYTES)
+        if size_bytes > FREE_BYTES and api.request is not ProduceRequest:
+            # The handler may wait for other requests, as JoinGroup does, which need memory too.
+            self._peer.hold.release()
         try:
             outcome = await api.handle(call, request)
         except QuorumlogError as error:

@@ -3,16 +3,21 @@
 asyncio's ``StreamReader`` copies each byte three times, and has to be awaited for each read. A
 :class:`Stream` keeps the chunks as they have arrived. So the session can take all requests that are
 there without a wait, and copies each once.
+
+A transport reads up to 256 KiB at a time. While the connections of a node have much unread,
+:class:`MeteredReads` lets it read little more than the session waits for.
 """
 
 import asyncio
 import math
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
 from quorumlog.kafka.alarm import Alarm
+from quorumlog.runtime.budgets import Account
 from quorumlog.runtime.scheduler import Work, defer
 from quorumlog.types import Buffer
 
@@ -21,8 +26,13 @@ TRANSFER_S: Final = 60.0
 DELIVERY_S: Final = 2.0
 """After its last response, a connection that closes waits this long for the client to close too."""
 
+READ_BYTES: Final = 256 * 1024
+"""The most that one read of a socket returns."""
+
 _BUFFER_BYTES: Final = 128 * 1024
 """With this much unread, the socket is read only as far as the session waits for it."""
+_SMALL_BUFFER_BYTES: Final = 8 * 1024
+"""The same, while all connections together have more unread than their budget."""
 _LARGE_PART_BYTES: Final = 4096
 """Smaller parts are joined, when they arrive and before a write: a copy costs less than a buffer of
 their own."""
@@ -40,7 +50,8 @@ class Stream(asyncio.Protocol):
         on_end: called as soon as the client has closed the connection, also with bytes unread.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, of_node: Account | None = None) -> None:
+        """``of_node`` counts the unread bytes of all connections, until :meth:`close`."""
         self.unread_bytes = 0
         self.written_s = -math.inf
         self.must_drain = False
@@ -49,6 +60,7 @@ class Stream(asyncio.Protocol):
         self._now = self._loop.time
         self._transport: asyncio.Transport
         self._chunks: deque[bytes] = deque()
+        self._of_node = of_node or Account(sys.maxsize)
         self._position = 0
         """The bytes of the first chunk that were taken."""
         self._wanted_bytes = 0
@@ -69,6 +81,11 @@ class Stream(asyncio.Protocol):
     def has_written(self) -> bool:
         return self.written_s > -math.inf
 
+    @property
+    def missing_bytes(self) -> int:
+        """What :meth:`fill` still waits for."""
+        return max(self._wanted_bytes - self.unread_bytes, 0)
+
     async def fill(self, size_bytes: int) -> None:
         """Wait until ``size_bytes`` are unread. Raises EOFError, or the error of the connection."""
         self._wanted_bytes = size_bytes
@@ -85,9 +102,19 @@ class Stream(asyncio.Protocol):
         finally:
             self._wanted_bytes = 0
 
+    def peek(self, size_bytes: int) -> bytes:
+        """As :meth:`take`, but the bytes stay unread."""
+        chunks, start = self._chunks, self._position
+        while len(chunks[0]) < start + size_bytes:
+            first = chunks.popleft()[start:]
+            chunks[0] = first + chunks[0]
+            start = self._position = 0
+        return chunks[0][start : start + size_bytes]
+
     def take(self, size_bytes: int) -> bytes:
         """Return the next bytes, of which there must be enough."""
         self.unread_bytes -= size_bytes
+        self._of_node.used_bytes -= size_bytes
         chunks, start = self._chunks, self._position
         end = start + size_bytes
         if chunks and end <= len(chunks[0]):
@@ -161,6 +188,7 @@ class Stream(asyncio.Protocol):
         """Drop what is unread, and all that arrives from now on. :meth:`fill` raises EOFError."""
         self._is_discarding = True
         self._chunks.clear()
+        self._of_node.count(-self.unread_bytes)
         self.unread_bytes = self._position = 0
         self._resume_reading()
         self._wake()
@@ -225,11 +253,15 @@ class Stream(asyncio.Protocol):
             chunks[-1] += data
         else:
             chunks.append(data)
-        self.unread_bytes += len(data)
+        size_bytes, of_node = len(data), self._of_node
+        self.unread_bytes += size_bytes
+        of_node.used_bytes += size_bytes
         if self.unread_bytes < self._wanted_bytes:
             return
         self._wake()
-        if self.unread_bytes > self._wanted_bytes + _BUFFER_BYTES and not self._is_paused:
+        has_room = of_node.used_bytes < of_node.limit_bytes
+        buffer_bytes = _BUFFER_BYTES if has_room else _SMALL_BUFFER_BYTES
+        if self.unread_bytes > self._wanted_bytes + buffer_bytes and not self._is_paused:
             self._is_paused = True
             self._transport.pause_reading()
 
@@ -259,6 +291,42 @@ class Stream(asyncio.Protocol):
         self._has_ended = True
         self.on_end()
         self._wake()
+
+
+class MeteredReads(asyncio.BufferedProtocol):
+    """The protocol of a transport without TLS, which passes everything on to ``stream``.
+
+    With TLS it would gain nothing, because that transport has a buffer of its own.
+    """
+
+    def __init__(self, stream: Stream, unread: Account, buffer: memoryview) -> None:
+        """``buffer`` has ``READ_BYTES``. Connections share it, as each read is copied at once."""
+        self._stream = stream
+        self._unread = unread
+        self._buffer = buffer
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        if self._unread.used_bytes < self._unread.limit_bytes:
+            return self._buffer
+        return self._buffer[: self._stream.missing_bytes + _SMALL_BUFFER_BYTES + 1]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._stream.data_received(self._buffer[:nbytes].tobytes())
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._stream.connection_made(transport)
+
+    def eof_received(self) -> bool:
+        return self._stream.eof_received()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stream.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self._stream.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._stream.resume_writing()
 
 
 def _steps_of(parts: Sequence[Buffer]) -> Iterator[list[Buffer]]:

@@ -34,8 +34,8 @@ class Budgets:
 
     def __post_init__(self) -> None:
         relations = {
-            "a quarter is left for code, connections and tables": (
-                self.assigned_bytes <= self.total_bytes * 3 // 4
+            "five shares are left for code, connections and tables": (
+                self.assigned_bytes <= self.total_bytes // _SHARES * (_SHARES - 5)
             ),
             "the largest request fits": self.request_bytes >= MAX_MESSAGE_BYTES,
             "the largest response and its copy fit": self.response_bytes >= 2 * MAX_MESSAGE_BYTES,
@@ -63,11 +63,14 @@ class Budgets:
             self.response_bytes
             + self.request_bytes
             + self.intake_bytes
+            + self.kafka_request_bytes
             + self.batch_bytes
             + self.journal_bytes
             + self.peer_bytes
             + self.key_row_bytes
+            + self.recent_key_bytes
             + self.queue_cache_bytes
+            + self.queue_read_ahead_bytes
             + self.compaction_bytes
             + self.object_cache_bytes
             + self.upload_bytes
@@ -91,6 +94,11 @@ class Budgets:
         return self._share(1, most_mib=256)
 
     @property
+    def kafka_request_bytes(self) -> int:
+        """The requests that Kafka connections have read, and not passed on yet."""
+        return self._share(2, most_mib=512)
+
+    @property
     def batch_bytes(self) -> int:
         """The newest batches of all logs. The disk may be behind by this much."""
         return self._share(4, most_mib=1024)
@@ -109,6 +117,16 @@ class Budgets:
     def key_row_bytes(self) -> int:
         """The rows of all key indexes that are in no file yet."""
         return self._share(1, most_mib=256)
+
+    @property
+    def recent_key_bytes(self) -> int:
+        """The keys that leaders keep until their key indexes have them."""
+        return self._share(1, most_mib=512) // 2
+
+    @property
+    def queue_read_ahead_bytes(self) -> int:
+        """The records that all queues have read, and not delivered yet."""
+        return self._share(1, most_mib=512) // 2
 
     @property
     def queue_cache_bytes(self) -> int:

@@ -74,7 +74,7 @@ class _Produce(Later):
         self.commits = []
         self.batches = 0
         self._acks = request.acks
-        self._arrived_s = call.peer.now()
+        self._arrived_s = call.peer.now() - call.peer.hold.waited_s
         self._topics: list[TopicProduceResponse] = []
         self._outcomes: list[tuple[str, PartitionProduceResponse, _Outcome, bool]] = []
         """For each batch: its topic, its entry in the response, its outcome, and whether the topic
