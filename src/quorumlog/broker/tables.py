@@ -80,6 +80,7 @@ if TYPE_CHECKING:
     from quorumlog.broker import table_deletion
     from quorumlog.groups.ports import Layout
     from quorumlog.groups.queue_server import QueueServer
+    from quorumlog.groups.read_ahead import ReadAhead
     from quorumlog.groups.stores.moving import Arrival, AskSharedTable
     from quorumlog.groups.stores.shared import SharedGroups
     from quorumlog.partition.table_log import PartitionTableLog
@@ -156,6 +157,7 @@ class NodeTables:
         self._open: dict[RaftGroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}
         self._queue_caches = Account(host.budgets.queue_cache_bytes)
+        self._read_ahead: ReadAhead | None = None
         self._arrivals: dict[TableServer, Arrival] = {}
         self._shared: SharedGroups | None = None
         self._ask_shared: AskSharedTable | None = None
@@ -365,9 +367,18 @@ class NodeTables:
             duties.append(self._coordinate(server.replica))
         elif name.startswith(QUEUE_TABLE):
             from quorumlog.groups.queue_server import QueueServer
+            from quorumlog.groups.read_ahead import ReadAhead
 
+            if self._read_ahead is None:
+                self._read_ahead = ReadAhead(self._host.budgets.queue_read_ahead_bytes)
             queue = QueueServer(
-                name, server.replica, server.first_token, self, self._clock, self._queue_caches
+                name,
+                server.replica,
+                server.first_token,
+                self,
+                self._clock,
+                self._queue_caches,
+                self._read_ahead,
             )
             self._queues[server] = queue
             duties.append(queue.run())

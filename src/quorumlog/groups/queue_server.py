@@ -47,6 +47,7 @@ from quorumlog.groups.ports import Topics
 from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_changes import QueueChanges
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
+from quorumlog.groups.read_ahead import ReadAhead
 from quorumlog.groups.reading import LaneReader, Rereader, with_empty_for_null
 from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
@@ -144,8 +145,10 @@ class QueueServer:
         topics: Topics,
         clock: Clock,
         caches: Account,
+        read_ahead: ReadAhead,
     ) -> None:
         self._caches = caches
+        self._read_ahead = read_ahead
         self._table = table
         self._replica = replica
         self._first_token = first_token
@@ -499,6 +502,7 @@ class QueueServer:
                 self._positions.check,
                 times=lambda: (replica.now_ms(), self._clock.wall_ms()),
                 is_alone=replica.log.is_alone,
+                memory=self._read_ahead,
             )
             queue.readers.append(reader)
             queue.tasks.append(tasks.create_task(reader.run()))

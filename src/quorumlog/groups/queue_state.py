@@ -56,6 +56,7 @@ from quorumlog.groups.control import rows_in_pages, value_of
 from quorumlog.groups.delayed import Delayed, Times, clock_of
 from quorumlog.groups.key_order import KeyOrder
 from quorumlog.groups.lost_jobs import add_lost
+from quorumlog.groups.read_ahead import RECORD_BYTES
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.pending_jobs import (
@@ -134,7 +135,8 @@ class Lane:
     Attributes:
         position: the first offset without a state.
         order: None unless the queue is ordered.
-        fresh: records from ``position`` on. One without content marks removed offsets.
+        fresh: records from ``position`` on. One without content and size marks removed offsets.
+        fresh_bytes: about the memory of those with content.
         chunks: the unfinished records that are not in ``delayed``. ``count`` is their number.
         ready: a heap of the offsets that can be delivered again.
         contents: of some records in ``delayed``, by offset.
@@ -143,7 +145,7 @@ class Lane:
         dormant: loaded chunks whose records all wait for their keys. They count in ``count``, and
             move to ``chunks`` when one of them is needed.
         has_position: the table has its position. Otherwise it begins wherever the partition does.
-        deleted: for fresh records without content, the number of lost jobs that they stand for.
+        deleted: for the marks among the fresh records, the number of lost jobs that they stand for.
         picked: the dead letters that a redrive omits. They can have states beyond ``position``.
         ahead: the unfinished jobs that were redriven alone.
         failure: that of its first job that waits after an attempt.
@@ -165,6 +167,7 @@ class Lane:
     picked: list[range] = field(default_factory=list)
     ahead: set[int] = field(default_factory=set)
     failure: Failure | None = None
+    fresh_bytes: int = 0
 
     def records(self, chunk: int) -> dict[int, Pending]:
         """Those of a chunk that are not delayed, by offset."""
@@ -360,7 +363,9 @@ class QueueState:
                 record = lane.fresh.popleft()
                 lane.position, lane.has_position = record.offset + 1, True
                 self._moved[lane] = None
-                if record.content is None:
+                if record.content is not None:
+                    lane.fresh_bytes -= record.size_bytes + RECORD_BYTES
+                if record.content is None and not record.size_bytes:
                     if count := lane.deleted.pop(record.offset, 0):
                         self.lost[lane.source] += count
                 elif lane.picked and is_picked(lane.picked, record.offset):

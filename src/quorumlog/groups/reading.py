@@ -4,7 +4,7 @@ The table of a queue has only the states of records. Their *contents* stay in th
 leader of the table reads them in two ways:
 
 - A :class:`LaneReader` reads ahead in one partition, a *lane*. The records that it has read and
-  that have no state yet are *fresh*.
+  that have no state yet are *fresh*. All lanes of a node share a budget (``read_ahead.py``).
 - A :class:`Rereader` reads single records again whose contents are no longer in memory, for another
   attempt (``queue_server.py``) or for the dead-letter topic (``dead_letters.py``).
 
@@ -26,6 +26,7 @@ from quorumlog.errors import InvariantViolation, OffsetOutOfRange, QuorumlogErro
 from quorumlog.groups.delayed import Times
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import Lane
+from quorumlog.groups.read_ahead import MIN_LANE_BYTES, RECORD_BYTES, ReadAhead
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.format.messages import parse_record
@@ -78,6 +79,7 @@ class LaneReader:
         *,
         times: Callable[[], Times],
         is_alone: bool,
+        memory: ReadAhead,
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven.
         ``on_read`` is called after ``lane.fresh`` has grown.
@@ -101,17 +103,39 @@ class LaneReader:
         self._ahead = _AHEAD_RECORDS
         """The number of fresh records to keep. It is lower if the records are large."""
         self._may_read = asyncio.Event()
+        self._memory = memory
+        self._held_bytes = 0
+        """What the fresh records count in ``memory``."""
+        self._expected_bytes = _FETCH_BYTES
+        """The size of the next fetch if the reader is probably behind, otherwise 0."""
 
     def wake(self) -> None:
         """Call this when records were taken, or the end may have moved."""
+        if self._held_bytes != self._lane.fresh_bytes:
+            self._count()
         if self._wants_more():
             self._may_read.set()
 
+    def _count(self) -> None:
+        self._memory.used_bytes += self._lane.fresh_bytes - self._held_bytes
+        self._held_bytes = self._lane.fresh_bytes
+
     def _wants_more(self) -> bool:
-        has_room = len(self._lane.fresh) < self._ahead
-        return has_room and (self._end is None or self._offset < self._end())
+        fresh = len(self._lane.fresh)
+        if fresh >= self._ahead or (self._end is not None and self._offset >= self._end()):
+            return False
+        return not fresh or self._memory.room_bytes(self._held_bytes) > self._held_bytes
 
     async def run(self) -> None:
+        self._memory.lanes += 1
+        try:
+            await self._run()
+        finally:
+            self._memory.lanes -= 1
+            self._memory.used_bytes -= self._held_bytes
+            self._memory = ReadAhead()  # a call that is still running may wake this reader
+
+    async def _run(self) -> None:
         source = self._lane.source
         warnings = RateLimit(_WARNING_INTERVAL_S)
         while True:
@@ -120,10 +144,7 @@ class LaneReader:
                 self._may_read.clear()
                 await self._may_read.wait()
             try:
-                wait_s = self._wait_s if self.has_begun.is_set() else 0.0
-                if (data := await self._fetch(wait_s)) is not None:
-                    await self._accept(data)
-                    self.has_begun.set()
+                await self._read()
             except InvariantViolation:
                 raise
             except QuorumlogError as error:
@@ -133,11 +154,29 @@ class LaneReader:
                     _log.warning("queue_not_read", partition=str(source), error=str(error))
                 await asyncio.sleep(_RETRY_S)
 
-    async def _fetch(self, wait_s: float) -> Buffer | None:
+    async def _read(self) -> None:
+        """Fetch once. A reader that is behind needs a permit, or all lanes of a new leader would
+        have a response in memory at once. It does not wait for new records with that permit."""
+        expected_bytes, self._expected_bytes = self._expected_bytes, 0
+        permit = await self._memory.fetches.permit(expected_bytes) if expected_bytes else None
+        try:
+            wait_s = self._wait_s if self.has_begun.is_set() and permit is None else 0.0
+            room_bytes = self._memory.room_bytes(self._held_bytes)
+            max_bytes = min(max(room_bytes, MIN_LANE_BYTES), _FETCH_BYTES)
+            if (data := await self._fetch(max_bytes, wait_s)) is not None:
+                if 2 * len(data) > max_bytes:
+                    self._expected_bytes = len(data)
+                await self._accept(data)
+                self.has_begun.set()
+        finally:
+            if permit is not None:
+                permit.close()
+
+    async def _fetch(self, max_bytes: int, wait_s: float) -> Buffer | None:
         """None: it has skipped deleted offsets instead."""
         source = self._lane.source
         try:
-            return await self._topics.fetch(source, self._offset, _FETCH_BYTES, wait_s)
+            return await self._topics.fetch(source, self._offset, max_bytes, wait_s)
         except OffsetOutOfRange as error:
             if self._offset < error.start:
                 await self._skip_deleted(error.start)
@@ -156,18 +195,28 @@ class LaneReader:
         self._skip_to(start)
 
     async def _accept(self, data: Buffer) -> None:
-        """Add the records of the fetched batches to the fresh ones."""
+        """Add the records of the fetched batches to the fresh ones, as far as there is room."""
         lane = self._lane
         end = None if self._end is None else self._end()
         records, next_offset = records_in(pages_of(bytes(data), self._offset, end), self._offset)
         added = size_bytes = 0
+        is_cut = False
+        room_bytes = self._memory.room_bytes(self._held_bytes)
         for encoded, offset, timestamp_ms, version in records.encoded:
+            memory_bytes = len(encoded) + RECORD_BYTES
+            room_bytes -= memory_bytes
+            if room_bytes < 0 and lane.fresh:
+                next_offset, is_cut = self._offset, True
+                break
             record = parse_record(encoded)
             key = record.key
             # The lowest bit is set, so that 0 can mean a record without a key.
             key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
             pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
-            pending.content = Content(encoded, timestamp_ms, None if version < 0 else version)
+            # A lane needs one record to make progress. Its delivery can read the content again.
+            if room_bytes >= 0 or memory_bytes <= MIN_LANE_BYTES:
+                pending.content = Content(encoded, timestamp_ms, None if version < 0 else version)
+                lane.fresh_bytes += memory_bytes
             # A dead letter that is redriven is not delayed again.
             if _PREFIX in encoded and self._end is None:
                 _schedule(pending, record, timestamp_ms, self._times())
@@ -176,17 +225,23 @@ class LaneReader:
             added += 1
             size_bytes += len(encoded)
             if added % _RECORDS_PER_STEP == 0:
+                self._count()
                 await defer_if_long(Work.READ)  # a batch can have 100,000 records
+                room_bytes = self._memory.room_bytes(self._held_bytes)
+        self._count()
         self._skip_to(next_offset)
-        if added:
+        if is_cut:
+            self._ahead = 1  # an earlier read might again find no room for the next record
+        elif added:
             # The number of records of the average size that fit into ``_FETCH_BYTES``.
             self._ahead = min(_AHEAD_RECORDS, 1 + _FETCH_BYTES * added // (size_bytes + 1))
+        if added:
             self._on_read()
 
     def _skip_to(self, offset: int) -> None:
         """Pass offsets that have no records, for example after retention or compaction.
 
-        A fresh record without content marks them, so that the queue's position passes them too.
+        A fresh record without content and size marks them, so that the position passes them too.
         """
         if offset > self._offset:
             self._lane.fresh.append(Pending(self._lane.source, offset - 1, 0, 0, 0, 0))
