@@ -37,6 +37,9 @@ T = TypeVar("T")
 
 DEFAULT_MAX_GAP: Final = 10_000
 
+RECORD_BYTES: Final = 800
+"""About the memory that a recent record takes, if its key is short."""
+
 _READ_BYTES: Final = 1 << 20
 
 _RECORDS_PER_BATCH: Final = 8
@@ -48,6 +51,7 @@ _LABELS_PER_RECORD: Final = 8
 
 _MAX_DELETIONS: Final = 1000
 
+_KEY: Final = attrgetter("key")
 _VERSION: Final = attrgetter("version")
 _OFFSET: Final = attrgetter("offset")
 
@@ -72,6 +76,11 @@ class Committed(NamedTuple):
     start_offset: int
 
 
+def memory_of(records: Sequence[KeyedRecord]) -> int:
+    """About the bytes that ``records`` take while they are recent."""
+    return RECORD_BYTES * len(records) + sum(map(len, map(_KEY, records)))
+
+
 class RecentKeys:
     """The keys, versions and record ids of a log, from its index and from the batches after those.
 
@@ -93,6 +102,10 @@ class RecentKeys:
         self._batches: dict[Index, tuple[BatchHeader, Sequence[KeyedRecord], Sequence[int]]] = {}
         """The recent batches with records, by index, in the order of the log: the header of each,
         its records with keys, and their versions. Plain tuples, because each append makes one."""
+        self._sizes: dict[Index, int] = {}
+        """About the memory of each of ``_batches``."""
+        self.held_bytes = 0
+        """Their sum. A signal handler that interrupts the owner can leave it inexact."""
         self._first_offset = 0
         """The offset at which ``_batches`` begins."""
         self._entries: dict[bytes, list[Entry]] = {}
@@ -123,6 +136,16 @@ class RecentKeys:
             and self._discards == index.discards
             and not index.is_damaged
         )
+
+    @property
+    def has_released(self) -> bool:
+        """Whether the batches that the index has are dropped here."""
+        return self._released_index == self.index.covered_index
+
+    @property
+    def known_index(self) -> Index:
+        """The last batch that was added."""
+        return self._known_index
 
     @property
     def held_records(self) -> int:
@@ -164,6 +187,7 @@ class RecentKeys:
         # `entries` relies on the order.
         self._known_index = self._released_index = self._truncated_index = none
         self._batches, self._entries, self._record_ids, self._labels = {}, {}, {}, {}
+        self._sizes, self.held_bytes, self._prepared = {}, 0, None
         self._deletions.clear()
 
     def follow(self) -> None:
@@ -213,6 +237,8 @@ class RecentKeys:
             if not self._batches:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
+            self._sizes[header.index] = size_bytes = memory_of(records)
+            self.held_bytes += size_bytes
             self._add_records(header, records, assigned)
         elif header.kind is Kind.COMMAND and (truncation := truncation_of(batch.body)) is not None:
             newest = self.newest(truncation.key, {})
@@ -271,6 +297,8 @@ class RecentKeys:
             header, _, _ = self._batches[index]
             self._first_offset = header.next_offset
             del self._batches[index]
+            self.held_bytes -= self._sizes.pop(index, 0)
+        self._prepared = None  # the index may have got that batch before it was added here
         first = self._first_offset
         # Few records remain, so copying them takes less time than deleting the others.
         self._entries = {

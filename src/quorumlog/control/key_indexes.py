@@ -18,6 +18,7 @@ from quorumlog.log.segments.paths import KEY_INDEXES
 from quorumlog.metadata.state import MetadataState
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_index import PartitionKeyIndex
+from quorumlog.partition.key_memory import KeyMemory
 from quorumlog.partition.key_pages import KeyPages
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.host import GroupHost
@@ -130,6 +131,7 @@ class KeyIndexReconciler:
         self._reader = reader
         self._positions: PositionFiles | None = None
         self._pages = KeyPages()
+        self._memory = KeyMemory(host.budgets.recent_key_bytes)
         self._lock = asyncio.Lock()
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
@@ -220,7 +222,9 @@ class KeyIndexReconciler:
     async def _open(self, group: RaftGroupId, replica: Replica) -> None:
         try:
             store = await self._executor.run(partial(self._stores.open, group))
-            index = PartitionKeyIndex(replica, store, self._executor, self._reader, self._pages)
+            index = PartitionKeyIndex(
+                replica, store, self._executor, self._reader, self._pages, self._memory
+            )
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
             if str(self._failures.get(group)) != str(error):

@@ -6,7 +6,8 @@ offset. Event stores need it to read a stream, and to append only at an expected
 The index is not replicated. Each replica derives it from its log, and builds it again if it is
 damaged. Its *store* on disk follows the committed batches in the background, and has those through
 ``covered_index``. The leader also keeps the keys of the later batches in memory (``RecentKeys``),
-so that it can check an append without waiting for the store.
+so that it can check an append without waiting for the store. All partitions of a node share a
+budget for these keys (:mod:`.key_memory`).
 
 ``control/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.
 The index also covers the records that have moved to the bucket, so a rebuild downloads them.
@@ -17,7 +18,7 @@ threads read the disk: for appends through :mod:`.key_lookups`, and for reads th
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -36,11 +37,12 @@ from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.files import new_index
 from quorumlog.log.key_index.index import IndexBehind, KeyIndex
 from quorumlog.log.key_index.queries import SearchCondition
-from quorumlog.log.key_index.recent import PreparedBatch, RecentKeys
+from quorumlog.log.key_index.recent import RECORD_BYTES, PreparedBatch, RecentKeys
 from quorumlog.log.key_index.store import Conversion, Found, KeyStore
 from quorumlog.log.throttle import Stopped
 from quorumlog.partition.bucket.reader import BucketReader
 from quorumlog.partition.key_lookups import KeyLookups, LookupNeeded
+from quorumlog.partition.key_memory import KeyMemory
 from quorumlog.partition.key_pages import IndexPages, KeyPages
 from quorumlog.partition.uploaded import UploadedRecords, count_offsets
 from quorumlog.ports import Executor
@@ -66,8 +68,10 @@ _HELD_RECORDS: Final = 4000
 visit them in a garbage collection, would pause the event loop."""
 
 _MAX_HELD_RECORDS: Final = 10_000
-"""While the store lacks more committed records that are in the leader's memory, appends wait. Each
-takes about 800 bytes there."""
+"""While the store lacks more committed records that are in the leader's memory, appends wait."""
+
+_COUNT_STEP_BYTES: Final = 16 * 1024
+"""Small appends report to the node's budget only after this much, which keeps them fast."""
 
 _MERGE_STEPS: Final = 8
 """Steps of maintenance after each step of a busy leader's store. Without them its runs pile up
@@ -100,6 +104,7 @@ class PartitionKeyIndex:
         executor: Executor,
         reader: BucketReader,
         pages: KeyPages,
+        memory: KeyMemory,
     ) -> None:
         self.replica = replica
         self._executor = executor
@@ -108,7 +113,13 @@ class PartitionKeyIndex:
         self.recent = RecentKeys(replica.log, self._index, _MAX_GAP)
         self.appends = KeyedAppends(self.recent)
         self.pages = IndexPages(pages)
-        self.lookups = KeyLookups(replica, self.appends)
+        self.lookups = KeyLookups(replica, self.appends, self)
+        self._memory = memory
+        self._uncounted_bytes = 0
+        self._looked_up_bytes = 0
+        """The memory of the appends that are being checked in threads."""
+        self._prepared = 0, 0
+        """The index and the memory of the last prepared batch, which is not recent yet."""
         self._stall = ""
         """Why the index has last failed to advance, or empty."""
         self._has_more_steps = False
@@ -150,6 +161,7 @@ class PartitionKeyIndex:
     async def close(self) -> None:
         self.is_closing = True
         self._index.stop()
+        self.count_keys()
         for task in (self._advancing, self._maintaining):
             if task is not None:
                 await asyncio.wait([task])
@@ -164,10 +176,13 @@ class PartitionKeyIndex:
         """
         if conditions is not None and self.must_wait_for_build:
             raise IndexBehind
-        if self._holds_too_many() and not self.lookups.has_outcome:
-            raise LookupNeeded(self._wait_for_store)
+        added_bytes = RECORD_BYTES * draft.record_count
+        if self._must_wait(added_bytes) and not self.lookups.has_outcome:
+            raise LookupNeeded(partial(self._wait_for_store, added_bytes))
         try:
             prepared = self.lookups.prepare(draft, conditions)
+        except LookupNeeded as lookup:
+            raise LookupNeeded(partial(self._look_up, lookup.wait, added_bytes)) from None
         except (IndexBehind, Corrupt):
             if conditions is not None:
                 raise
@@ -175,7 +190,54 @@ class PartitionKeyIndex:
             return PreparedBatch(draft, (), ())
         if self.recent.held_records > _HELD_RECORDS and not self._stall:
             self.advance()
+        self._uncounted_bytes += added_bytes + len(draft.body)  # which may be mostly keys
+        if self._uncounted_bytes > _COUNT_STEP_BYTES:
+            self._prepared, self._uncounted_bytes = (self.replica.log.next_index, added_bytes), 0
+            self.count_keys()
         return prepared
+
+    async def _look_up(self, wait: Callable[[], Awaitable[None]], added_bytes: int) -> None:
+        self._looked_up_bytes += added_bytes
+        self.count_keys()
+        try:
+            await wait()
+        finally:
+            self._looked_up_bytes -= added_bytes
+            self.count_keys()
+
+    def count_keys(self) -> None:
+        """Tell the node's budget what this partition keeps."""
+        batch_index, prepared_bytes = self._prepared
+        held_bytes = self.recent.held_bytes + self._looked_up_bytes
+        if batch_index > self.recent.known_index:
+            held_bytes += prepared_bytes
+        if self._memory.count(self, 0 if self.is_closing else held_bytes):
+            self._stepped.set()
+            self._stepped.clear()
+
+    def may_follow(self) -> bool:
+        """Whether the keys that the store lacks may be in memory. If it is going to lack them for
+        long, they get only what the other partitions can spare."""
+        if not self._is_held_up():
+            return True
+        size_bytes = max(self.recent.held_bytes, RECORD_BYTES * self._index.missing_records)
+        return self._memory.can_spare(self, size_bytes)
+
+    def _is_held_up(self) -> bool:
+        """Whether the store is behind, and will not follow soon."""
+        is_behind = self._index.covered_index < self.replica.applied_index
+        return is_behind and (bool(self._stall) or self._is_building())
+
+    def _must_wait(self, added_bytes: int) -> bool:
+        """Whether an append has to wait for the stores, because of their keys in memory."""
+        if not self._memory.is_half_full:
+            return self._holds_too_many()
+        self._memory.hurry()
+        if self._holds_too_many():
+            return True
+        if self._memory.admits(self, added_bytes) or self.is_closing or not self.replica.serving:
+            return False
+        return not self._is_held_up()
 
     def _holds_too_many(self) -> bool:
         """Whether appends have to wait for the store. Not if that could take long."""
@@ -188,8 +250,8 @@ class PartitionKeyIndex:
         is_behind = index.covered_index < replica.applied_index
         return is_behind and index.missing_records - uncommitted > _MAX_HELD_RECORDS
 
-    async def _wait_for_store(self) -> None:
-        while self._holds_too_many():
+    async def _wait_for_store(self, added_bytes: int) -> None:
+        while self._must_wait(added_bytes):
             self.advance()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RETRY_S):  # to notice a failure, or another leader
@@ -197,10 +259,24 @@ class PartitionKeyIndex:
 
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
+        self._drop_keys()
         index = self._index
         is_due = index.is_damaged or index.covered_index < self.replica.applied_index
         if is_due and self._advancing is None:
             self._advancing = start_task(self._advance())
+
+    def _drop_keys(self) -> None:
+        """Free what need not stay in memory. A partition without calls would keep it for good."""
+        batch_index, prepared_bytes = self._prepared
+        if self.is_closing or not (self.recent.held_bytes or prepared_bytes):
+            return
+        if not (self.replica.serving and self.lookups.is_of_this_term and self.may_follow()):
+            self.lookups.drop_all()
+            self._prepared = 0, 0
+        elif not self.recent.has_released or batch_index > self.replica.log.last_index:
+            self.lookups.drop_indexed()
+            self._prepared = 0, 0
+        self.count_keys()
 
     async def _advance(self) -> None:
         try:
@@ -217,6 +293,8 @@ class PartitionKeyIndex:
         finally:
             self._advancing = None
             self._has_more_steps = False
+        if self._memory.is_half_full:
+            self._drop_keys()
 
     async def _add_applied(self) -> None:
         """In steps, because the indexes of all partitions share one thread."""

@@ -13,9 +13,9 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Set
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
-from quorumlog.errors import InvariantViolation, NotLeader, StorageError
+from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError, StorageError
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.indexed import LIBRARY_TAGS, TAGS
 from quorumlog.log.key_index.appends import KeyedAppends, ParsedAppend
@@ -48,6 +48,16 @@ class LookupNeeded(Exception):
         self.wait = wait
 
 
+class KeysOwner(Protocol):
+    """The one that answers for the memory of the recent keys."""
+
+    def may_follow(self) -> bool:
+        """Whether the keys that the index lacks may be read into memory."""
+
+    def count_keys(self) -> None:
+        """Called after a thread has changed the recent keys."""
+
+
 class _LookedUp(NamedTuple):
     """The outcome of the check of an append that has waited, and is about to be repeated."""
 
@@ -60,7 +70,8 @@ class _LookedUp(NamedTuple):
 class KeyLookups:
     """Runs the calls of a leader's ``appends``."""
 
-    def __init__(self, replica: Replica, appends: KeyedAppends) -> None:
+    def __init__(self, replica: Replica, appends: KeyedAppends, owner: KeysOwner) -> None:
+        self._owner = owner
         self._replica = replica
         self._recent = appends.recent
         self._index = appends.recent.index
@@ -168,6 +179,9 @@ class KeyLookups:
             self._term = term
         if not self._recent.has_followed:
             if self._recent.backlog() > _LOOP_RECORDS:
+                if not self._owner.may_follow():
+                    self._recent.reset()
+                    raise IndexBehind
                 raise WouldBlock
             try:
                 cached(self._recent.follow)
@@ -183,14 +197,35 @@ class KeyLookups:
                 return self.follow_at_once()
             except WouldBlock:
                 pass
-            following = self._following
-            if following is None:
-                # In a task, because the cancellation of this call would not stop the thread.
-                following = self._following = start_task(self._follow_in_thread())
-                following.add_done_callback(retrieve_error)
+            following = self._following or self._start_following()
             await asyncio.wait([following])
             self._check_serves()
             following.result()
+
+    def drop_indexed(self) -> None:
+        """Drop the recent keys that the index has by now, in the background if they are many. An
+        error is left to the next call by key."""
+        if self._following is not None or self._is_closed:
+            return
+        try:
+            self.follow_at_once()
+        except WouldBlock:
+            self._start_following()
+        except InvariantViolation:
+            raise
+        except (IndexBehind, QuorumlogError):
+            pass
+
+    def drop_all(self) -> None:
+        """Drop the recent keys, unless a thread changes them. The next call by key reads them."""
+        if self._following is None:
+            self._recent.reset()
+
+    def _start_following(self) -> "asyncio.Task[None]":
+        # In a task, because the cancellation of a call would not stop the thread.
+        self._following = start_task(self._follow_in_thread())
+        self._following.add_done_callback(retrieve_error)
+        return self._following
 
     async def _follow_in_thread(self) -> None:
         before = self._log_state()
@@ -204,6 +239,7 @@ class KeyLookups:
             self._following = None
         if self._log_state() != before:
             self._recent.reset()
+        self._owner.count_keys()
 
     async def _look_up(
         self, draft: Draft, conditions: ExpectedVersions | None, parsed: ParsedAppend | None
