@@ -1,6 +1,6 @@
 """How long partitions pause when a member of Kafka's new group protocol joins or leaves.
 
-Two librdkafka consumers read a steady load, and a third one joins and leaves several times. The
+Two librdkafka consumers read a steady load, and a third one joins and leaves in each round. The
 *pause* of a partition is the longest time between two of its records, whichever member gets them.
 The consumers, a node of quorumlog and a Kafka broker all have their default settings.
 """
@@ -29,7 +29,6 @@ _TOPIC: Final = "load"
 _PARTITIONS: Final = range(12)
 _INTERVAL_S: Final = 0.02
 """Between two records of a partition."""
-_CYCLES: Final = 4
 _QUIET_S: Final = 1.0
 _KAFKA_HEARTBEAT_S: Final = 5.0
 
@@ -53,7 +52,7 @@ class _Arrival(NamedTuple):
 
 def measure_rebalance(directory: Path, scale: Scale) -> list[Figure]:
     kafka.version()  # downloads the jars
-    cycles, address = scale.count(_CYCLES), free_address()
+    cycles, address = scale.repeats, free_address()
     node = LocalCluster(directory / "quorumlog", 1, {"QUORUMLOG_KAFKA": address})
     with killed_at_the_end(node), Client(*node.servers) as client:
         client.create_topic(_TOPIC, len(_PARTITIONS))
@@ -63,7 +62,7 @@ def measure_rebalance(directory: Path, scale: Scale) -> list[Figure]:
         Figure(
             f"{event}: pause of the partitions that {'move' if moves else 'stay'}",
             f"1 node, {len(_PARTITIONS)} partitions, a record every {_INTERVAL_S * 1000:.0f} ms in "
-            f"each, 2 to 3 members, joins and leaves: {cycles} each",
+            "each, 2 to 3 members",
             _text(ours[event, moves]),
             f"Kafka: {_text(theirs[event, moves])}",
             _goal(event, moves),
