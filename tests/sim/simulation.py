@@ -51,6 +51,8 @@ from sim.operations import Operations, has_operations, rack_of, with_operations
 from sim.quotas import Tenant, with_quotas
 from sim.reassignment import Operator
 from sim.rpc import RpcFabric
+from sim.seats.seeds import SEAT_SEEDS, with_seats
+from sim.seats.workload import SeatedClients
 from sim.slow_disks import SlowDisks
 from sim.slow_loading import with_slow_loading
 from sim.streams.cluster import StreamNetwork, with_real_transport
@@ -146,6 +148,8 @@ def _workloads_of(seed: int) -> Swarm:
         return with_corruption(swarm)
     if seed in DECISION_SEEDS:
         return with_decisions(swarm)
+    if seed in SEAT_SEEDS:
+        return with_seats(swarm)
     if has_transactions(seed):
         return with_transactions(swarm)
     if has_workers(seed):
@@ -276,6 +280,8 @@ class Simulation:
             self.trace,
         )
         kafka_clients = TransactionalClients if swarm.transactions else KafkaClients
+        if swarm.protocols:
+            kafka_clients = SeatedClients
         self.kafka = kafka_clients(
             swarm,
             self.loop,

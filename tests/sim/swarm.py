@@ -152,6 +152,8 @@ class Swarm:
     """What happens to the records of their topic. Empty: they stay on the disks."""
     transactions: bool = False
     """These clients are those of :mod:`sim.transactions.workload`."""
+    protocols: tuple[str, ...] = ()
+    """They are those of :mod:`sim.seats.workload`, and use these group protocols in turn."""
     purges: bool = False
     """Partitions are purged after very few aborted transactions."""
     long_cut: bool = False

@@ -90,6 +90,9 @@ class Client:
                 await self.step()
             except Retry:
                 await asyncio.sleep(self.backoff_s())
+        self.disconnect()
+
+    def disconnect(self) -> None:
         for connection in self._connections.values():
             connection.session.cancel()
 

@@ -4,11 +4,13 @@ from typing import Final
 
 from sim.kafka import beginners, members, producers, readers, seeds
 from sim.kafka.clients import Client
+from sim.seats import programs
+from sim.seats import seeds as seated
 from sim.transactions import seeds as transactional
 from sim.transactions.producers import Copier, Straggler, WriterOfVersion1, WriterOfVersion2
 from sim.transactions.readers import CommittedReader, NativeReader
 
-PROFILES: Final[dict[str, type[Client | NativeReader]]] = {
+PROFILES: Final[dict[str, type[Client | NativeReader | programs.NativeMember]]] = {
     seeds.LIBRDKAFKA: producers.LibrdkafkaProducer,
     seeds.JAVA: producers.JavaProducer,
     seeds.KAFKA_PYTHON: producers.KafkaPythonProducer,
@@ -29,4 +31,7 @@ PROFILES: Final[dict[str, type[Client | NativeReader]]] = {
     transactional.COMMITTED: CommittedReader,
     transactional.UNCOMMITTED: readers.Reader,
     transactional.NATIVE: NativeReader,
+    seated.CONSUMER: programs.Consumer,
+    seated.PIPELINE: programs.Pipeline,
+    seated.NATIVE_MEMBER: programs.NativeMember,
 }

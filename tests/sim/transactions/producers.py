@@ -90,6 +90,8 @@ class TransactionalProducer(Router, ABC):
     """One process of a transactional id. After it is fenced, it begins again, unless it has a
     successor."""
 
+    FENCING: tuple[Code, ...] = _FATAL
+
     version: int
 
     def __init__(self, world: "TransactionalClients", process: Process, rng: random.Random) -> None:
@@ -252,7 +254,7 @@ class TransactionalProducer(Router, ABC):
         codes = [Code(number) for number in numbers if number]
         what = f"{self.process.name} as {self._producer}: {type(request).__name__}"
         self.world.trace.add(f"{what}: {[code.name for code in codes]}")
-        if any(code in _FATAL for code in codes):
+        if any(code in self.FENCING for code in codes):
             raise Fenced
         # If one partition cannot be added, the others are not attempted.
         if set(codes) - {*_RETRIABLE, Code.OPERATION_NOT_ATTEMPTED}:
