@@ -13,6 +13,7 @@ from fuzz.group_targets import GROUP_TARGETS
 from fuzz.http_targets import HTTP_TARGETS
 from fuzz.journal_targets import JOURNAL_TARGETS
 from fuzz.kafka_batch_targets import KAFKA_BATCH_TARGETS
+from fuzz.kafka_group_targets import KAFKA_GROUP_TARGETS
 from fuzz.kafka_message_targets import KAFKA_MESSAGE_TARGETS
 from fuzz.kafka_setting_targets import KAFKA_SETTING_TARGETS
 from fuzz.log_targets import LOG_TARGETS
@@ -55,6 +56,7 @@ TARGETS: Final = (
     *SCRAM_TARGETS,
     *FILE_TARGETS,
     *KAFKA_BATCH_TARGETS,
+    *KAFKA_GROUP_TARGETS,
     *KAFKA_MESSAGE_TARGETS,
     *KAFKA_SETTING_TARGETS,
 )

@@ -6,6 +6,7 @@ program that copies records and one that counts words must both write just what 
 
 import signal
 import subprocess
+import sys
 from collections import defaultdict
 from contextlib import closing, contextmanager
 
@@ -15,6 +16,7 @@ from confluent_kafka.admin import AdminClient
 
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS
 from quorumlog.testing import Cluster
+from support.faults import kafka_copier
 from support.kafka_clients import STEADY_LEADERS
 from support.kafka_java import compiled_programs, java, needs_java, properties
 from support.kafka_readers import read_to_end
@@ -77,10 +79,12 @@ class Pipeline:
         self.send()
         wait_for("the output", self._has_caught_up, WAIT_S)
 
-    def survive_kills_of_nodes(self):
+    def survive_kills_of_nodes(
+        self, topics=(OUTPUT, KAFKA_TRANSACTIONS, GROUP_TABLE + GROUP, INPUT)
+    ):
         """Kill each node that a transaction needs during one. The others have to go on alone."""
         self.process_more()
-        for topic in (OUTPUT, KAFKA_TRANSACTIONS, GROUP_TABLE + GROUP, INPUT):
+        for topic in topics:
             with self.suspended_in_transaction() as partition:
                 killed = self._cluster.leader_of(topic, partition if topic == OUTPUT else 0)
                 killed.kill()
@@ -226,6 +230,35 @@ def test_the_message_copier_aborts_at_random_and_copies_each_record_once(cluster
         pipeline.survive_kills_of_nodes()
         while not pipeline.has_aborted():
             pipeline.process_more()
+        pipeline.check_output()
+
+
+def test_copiers_with_both_group_protocols_copy_each_record_once(cluster):
+    def copier(name, protocol):
+        arguments = cluster.kafka_servers, INPUT, OUTPUT, GROUP, name, protocol
+        return [sys.executable, "-P", kafka_copier.__file__, *arguments]
+
+    @contextmanager
+    def beside(name, protocol):
+        def has_joined():
+            return len(client.group(GROUP).describe().members) == 2
+
+        with cluster.client() as client, subprocess.Popen(copier(name, protocol)) as other:
+            try:
+                wait_for("the second member", has_joined, WAIT_S)
+                yield
+                other.terminate()
+                assert other.wait(WAIT_S) == 0
+            finally:
+                other.kill()
+
+    with running_pipeline(cluster, copier("old", "classic")) as pipeline:
+        pipeline.process_more()
+        pipeline.send()
+        with beside("new", "consumer"):
+            pipeline.survive_kills_of_nodes([GROUP_TABLE + GROUP])
+            pipeline.send()
+        pipeline.process_more()
         pipeline.check_output()
 
 

@@ -51,6 +51,7 @@ from sim.mutants_of_members import MEMBER_MUTANTS
 from sim.mutants_of_pipeline import PIPELINE_MUTANTS
 from sim.mutants_of_reads import READ_MUTANTS
 from sim.mutants_of_restores import RESTORE_MUTANTS
+from sim.mutants_of_seats import SEAT_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
 from sim.mutants_of_tiering import TIERING_MUTANTS
 from sim.mutants_of_transactions import TRANSACTION_MUTANTS
@@ -494,6 +495,7 @@ MUTANTS: Final = (
     *COORDINATION_MUTANTS,
     *GROUP_MUTANTS,
     *KAFKA_MUTANTS,
+    *SEAT_MUTANTS,
     *STATE_MUTANTS,
     *MEMBER_MUTANTS,
     *MACHINE_MUTANTS,

@@ -95,7 +95,8 @@ class Membership:
 class NewMembership(Membership):
     """A thread sends the heartbeats, which have only the fields that have changed, and all of them
     after an error. The program applies one assignment at a time, and the next heartbeat
-    acknowledges it. librdkafka ignores an assignment that equals the one it has or is applying."""
+    acknowledges it. librdkafka may also repeat a request as it was, and ignores an assignment that
+    equals the one it has or is applying."""
 
     def __init__(self, program: "Application", protocol: str) -> None:
         super().__init__(program, protocol)
@@ -110,6 +111,7 @@ class NewMembership(Membership):
         self._applying: set[int] | None = None
         self._must_acknowledge = self._is_lost = self._is_leaving = False
         self._is_full = True
+        self._unanswered: dict[str, Any] | None = None
         self._woken = asyncio.Event()
         self._thread = Router(self._world, self.process, rng)
         self._beating = self._world.loop.spawn(self.process, self._run(), "heartbeats")
@@ -144,12 +146,25 @@ class NewMembership(Membership):
                     await self._woken.wait()
         if self._is_leaving:
             with suppress(Retry):
-                await self._send(-1 if self.instance is None else -2)
+                await self._send(-1 if self.instance is None else -2, topic_partitions=None)
         self._thread.disconnect()
 
     async def _beat(self) -> float:
         """Returns the time until the next one."""
-        fields: dict[str, Any] = {}
+        repeats = self._is_librdkafka and self._unanswered is not None and self._rng.random() < 0.5
+        if not repeats:
+            self._unanswered = self._next_fields()
+        code, response = await self._send(self.epoch, **self._unanswered)
+        self._unanswered, self._is_full = None, False
+        if code:
+            self._world.counts["fenced members"] += code in _FENCED
+            self._is_lost = code in _FENCED
+            raise Retry
+        self._note(response)
+        return response.heartbeat_interval.total_seconds()
+
+    def _next_fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = {"topic_partitions": None}
         if self._is_full:
             fields = self._subscription | {"server_assignor": self._world.assignor}
             fields["rebalance_timeout"] = timedelta(seconds=REBALANCE_S)
@@ -157,14 +172,7 @@ class NewMembership(Membership):
             # It may take what it is applying at any moment.
             fields["topic_partitions"] = self._listed(self.owned | (self._applying or set()))
         self._must_acknowledge = False
-        code, response = await self._send(self.epoch, **fields)
-        self._is_full = bool(code)
-        if code:
-            self._world.counts["fenced members"] += code in _FENCED
-            self._is_lost = code in _FENCED
-            raise Retry
-        self._note(response)
-        return response.heartbeat_interval.total_seconds()
+        return fields
 
     def _note(self, response: Any) -> None:
         told = None
@@ -191,7 +199,7 @@ class NewMembership(Membership):
             member_id=self.id,
             member_epoch=epoch,
             instance_id=self.instance,
-            **{"topic_partitions": None, **fields},
+            **fields,
         )
         # A program whose static name is still in use fails, and is started again.
         return await ask_coordinator(self._thread, request, *_FENCED, Code.UNRELEASED_INSTANCE_ID)
