@@ -36,6 +36,7 @@ _REFUSALS: Final = (*NOT_STORED, Code.STALE_MEMBER_EPOCH, Code.UNKNOWN_TOPIC_OR_
 _RESTART_CHANCE: Final = 0.02
 _SLOW_REVOCATION_CHANCE: Final = 0.3
 _STALE_COMMIT_CHANCE: Final = 0.15
+_LATE_END_CHANCE: Final = 0.1
 
 
 class Application(TransactionalProducer):
@@ -202,6 +203,11 @@ class Pipeline(Application):
             group_instance_id=self.membership.instance,
         )
         await self.ask(requests.CoordinatorOf(group, requests.GROUP_KEY), request)
+        if not self.world.is_calm and self.rng.random() < _LATE_END_CHANCE:
+            # The next owners get the partitions while their offsets are pending.
+            await self.membership.leave()
+            self.membership = None
+            await asyncio.sleep(self.rng.uniform(0, 1.0))
         await self.world.linger(self.process, self.rng)
         return await self.finish(transaction)
 
