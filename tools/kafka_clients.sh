@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Build the Kafka clients that tests run, into .cache/kafka-clients: those named as arguments, or all.
-# Needs Go, npm and Python 3.11. If one cannot be built, this builds the others and fails: only its
-# own tests are skipped.
+# Needs Go, npm, a C++ compiler and Python 3.11. If one cannot be built, this builds the others and
+# fails: only its own tests are skipped.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 built=$PWD/.cache/kafka-clients
@@ -13,6 +13,27 @@ franz_go() {
   rm -f "$built/kgo.test"
   go -C tests/support/franz_go test -c -vet=off -o "$built/kgo.test" github.com/twmb/franz-go/pkg/kgo
 }
+
+# Its tests. Confluent's package for Node has the sources of librdkafka 2.15.1. They take a minute
+# to compile even without optimization, so a build of the same package is kept.
+librdkafka() (
+  package=@confluentinc/kafka-javascript@1.10.1
+  target=$built/librdkafka
+  grep -sqxF "$package" "$target/package" && exit
+  rm -rf "$target"
+  work=$(mktemp -d) || exit
+  trap 'rm -rf "$work"' EXIT
+  cd "$work" &&
+    tar -xzf "$(npm pack --loglevel error --ignore-scripts "$package")" &&
+    cd package/deps/librdkafka &&
+    ./configure --no-download --disable-optimization --disable-debug-symbols \
+      --disable-{ssl,gssapi,curl,zstd,lz4-ext} >/dev/null &&
+    make --silent --jobs 2 libs &&
+    make --silent --jobs 2 -C tests test-runner &&
+    mkdir "$target" &&
+    cp tests/test-runner src/librdkafka.so.1 src-cpp/librdkafka++.so.1 "$target" &&
+    echo "$package" >"$target/package"
+)
 
 # sarama and kafka-go
 go_clients() {
@@ -37,7 +58,7 @@ kafka_python_2() {
   return 1
 }
 
-[ $# -gt 0 ] || set -- franz_go go_clients kafkajs kafka_python_2
+[ $# -gt 0 ] || set -- franz_go librdkafka go_clients kafkajs kafka_python_2
 status=0
 for client in "$@"; do
   "$client" >&2 || {

@@ -35,6 +35,7 @@ _ESTIMATES_S: Final = {
     "tests/deploy/": 15,
     "tests/kafka/test_exactly_once.py": 60,
     "tests/kafka/test_franz_go.py": 60,
+    "tests/kafka/test_librdkafka.py": 100,
     "tests/kafka/": 10,
     "tests/systems/": 15,
     "tests/year/": 8,
