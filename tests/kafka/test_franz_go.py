@@ -1,4 +1,7 @@
-"""The tests that franz-go has for brokers. tools/kafka_clients.sh compiles them."""
+"""The tests that franz-go has for brokers. tools/kafka_clients.sh compiles them.
+
+Subtests with 848 in their names use the new group protocol, and the others the classic one.
+"""
 
 import os
 import re
@@ -53,20 +56,13 @@ EXCEPTIONS = {
     "TestShareGroupETL": "there are no share groups",
     "TestShareGroupOffsetsAdmin": "there are no share groups",
     "TestConsumeRegexShareSkipsInternal": "there are no share groups",
-    "Test848RegexBrokerResolves": "there are no groups of KIP-848",
     "TestConsumeRegex": "there is no topic __consumer_offsets",
+    "Test848RegexBrokerResolves": "there is no topic __consumer_offsets",
     "TestConsumeMaxDecompressBatchBytes": "the limit of a record applies before compression",
     "TestIssueFetchLargerThanBrokerMaxReadBytes": "a batch cannot have more than 4 MiB",
     "TestIssueProduceBrokerTooOldFailsRecords": "Produce is listed from version 0, for librdkafka",
 }
 """Every other test that uses a broker is run below."""
-
-LEFT_OUT = {
-    "TestGroupETL/sticky/848": "its static members leave by a request of KIP-848",
-    "TestTxnEtl/sticky/848": "the same",
-    "TestGroupSimple/848": "whether it skips itself depends on the order of the tests",
-}
-"""Subtests. Those with range/848 show that the client falls back to a classic group."""
 
 
 @pytest.fixture
@@ -84,7 +80,6 @@ def in_memory(tmp_path):
 def check(cluster, names):
     # The other tests of the program connect to fixed ports, so each is selected by its whole name.
     arguments = ["-test.v", "-test.run", f"^({'|'.join(names)})$", "-test.timeout", "500s"]
-    arguments += ["-test.skip", "|".join(f"^{it}$".replace("/", "$/^") for it in LEFT_OUT)]
     # Most of them only wait, and the default is the number of cores.
     arguments += ["-test.parallel", "4"]
     environment = {name: it for name, it in os.environ.items() if not name.startswith("KGO_")}
@@ -100,6 +95,7 @@ def check(cluster, names):
     results = {name: it for it, name in re.findall(r"^ *--- (\w+): (\S+)", output, re.MULTILINE)}
     assert {name: it for name, it in results.items() if it != "PASS"} == {}
     assert results.keys() >= set(names)
+    assert "skipping validation" not in output  # as a chain does after a stale commit
     assert run.returncode == 0
 
 
