@@ -41,8 +41,10 @@ HEARTBEAT_MS: Final = 1000
 MAX_SET_SESSION_MS: Final = 60_000
 MAX_HEARTBEAT_MS: Final = 15_000
 """As in Kafka. A longer session would outlast the group's lease after a change of coordinator."""
-MOVING_HEARTBEAT_MS: Final = 50
-"""While partitions move, so that the next owner learns of each soon after its release."""
+MOVING_HEARTBEAT_MS: Final = 400
+"""While partitions move, so that the next owner learns of each soon after its release. librdkafka
+waits only one interval for an answer, which may need a commit, and then drops its connection."""
+MIN_HEARTBEAT_MS: Final = 50
 MAX_HEARTBEATS_S: Final = 200
 """The members of a large group send heartbeats less often, to stay below this rate together."""
 

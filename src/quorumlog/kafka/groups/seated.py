@@ -348,7 +348,7 @@ class SeatedGroup:
     def _told(self, member: SeatedMember, *, with_assignment: bool) -> Told:
         is_moving = self._seats.is_unsettled
         session_ms, heartbeat_ms = self._seats.read_timing()
-        interval_ms = limits.MOVING_HEARTBEAT_MS if is_moving else heartbeat_ms
+        interval_ms = min(limits.MOVING_HEARTBEAT_MS, heartbeat_ms) if is_moving else heartbeat_ms
         shortest_ms = len(self.members) * 1000 // limits.MAX_HEARTBEATS_S
         interval_ms = max(interval_ms, min(shortest_ms, session_ms // 3))
         assigned = sorted(member.assigned) if with_assignment else None

@@ -18,7 +18,7 @@ HEARTBEAT: Final = "consumer.heartbeat.interval.ms"
 
 RANGES_MS: Final = {
     SESSION: (limits.MIN_SESSION_MS, limits.MAX_SET_SESSION_MS),
-    HEARTBEAT: (limits.MOVING_HEARTBEAT_MS, limits.MAX_HEARTBEAT_MS),
+    HEARTBEAT: (limits.MIN_HEARTBEAT_MS, limits.MAX_HEARTBEAT_MS),
 }
 """The lowest and the highest value of each setting."""
 
