@@ -9,6 +9,7 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.runtime import admission
 from support.brokers import Brokers
 from support.full_nodes import without_room
+from support.kafka_groups import NewMember
 from support.kafka_wire import (
     batch_of,
     fetch_request,
@@ -92,6 +93,7 @@ async def test_heartbeats_and_handshakes_do_not_wait():
     async with connections(1) as (control, [wire]), without_room(control), asyncio.timeout(10):
         assert (await wire.call(schema("api_versions", 0).ApiVersionsRequest())).api_keys
         assert (await wire.call(heartbeat)).error_code == Code.INVALID_GROUP_ID
+        assert await NewMember(wire, "m", group_id="").beat() == Code.INVALID_REQUEST
 
 
 @simulated

@@ -7,6 +7,7 @@ slows the client down (docs/design/overload.md).
 from typing import Final
 
 from quorumlog.kafka.call import OPEN, AnyApi, Peer
+from quorumlog.kafka.wire.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from quorumlog.kafka.wire.messages.fetch import FetchRequest
 from quorumlog.kafka.wire.messages.heartbeat import HeartbeatRequest
 from quorumlog.kafka.wire.messages.join_group import JoinGroupRequest
@@ -15,7 +16,15 @@ from quorumlog.kafka.wire.messages.produce import ProduceRequest
 from quorumlog.kafka.wire.messages.sync_group import SyncGroupRequest
 from quorumlog.runtime.admission import AdmissionControl, Ticket
 
-_VITAL: Final = frozenset({HeartbeatRequest, JoinGroupRequest, SyncGroupRequest, LeaveGroupRequest})
+_VITAL: Final = frozenset(
+    {
+        ConsumerGroupHeartbeatRequest,
+        HeartbeatRequest,
+        JoinGroupRequest,
+        LeaveGroupRequest,
+        SyncGroupRequest,
+    }
+)
 """A delay of these costs a membership, or stalls a group."""
 _WITHOUT_PLACE: Final = frozenset({FetchRequest, ProduceRequest})
 """A Fetch waits for records, and unanswered batches have their own limits."""
