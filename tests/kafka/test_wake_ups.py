@@ -12,7 +12,7 @@ from quorumlog.transactions.wake_ups import FIRST_S, LAST_S, WakeUps
 from support.coordinators import in_cluster
 from support.kafka_groups import wire_to
 from support.kafka_transactions import WireProducer
-from support.kafka_wire import schema
+from support.kafka_wire import frame_of, schema
 from support.virtual_time import simulated
 
 HANDSHAKE = schema("api_versions", 0).ApiVersionsRequest()
@@ -26,11 +26,12 @@ class Scene:
     def coordinator(self):
         return self.producer.leader_of(KAFKA_TRANSACTIONS)
 
-    async def connect(self, node=None):
+    async def connect(self, node=None, client_id="test"):
         wire = await self._stack.enter_async_context(
             wire_to(self.cluster, node or self.coordinator)
         )
-        await wire.call(HANDSHAKE)
+        wire.write(frame_of(HANDSHAKE, client_id=client_id))
+        await wire.receive(HANDSHAKE)
         return wire
 
     async def name_group(self, version=0):
@@ -91,6 +92,13 @@ async def test_a_producer_that_has_sent_its_offsets_keeps_its_connection(scene):
 
 
 @in_scene
+async def test_the_unused_connection_of_another_client_stays_open(scene):
+    named = await scene.name_group()
+    other = await scene.connect(client_id="other")
+    assert await open_after(FIRST_S, named, other) == [False, True]
+
+
+@in_scene
 async def test_a_later_version_than_that_of_librdkafka_closes_nothing(scene):
     named = await scene.name_group(version=3)
     assert await open_after(FIRST_S, named, await scene.connect()) == [True, True]
@@ -113,9 +121,9 @@ async def test_the_rounds_end_and_only_the_newest_transactions_get_them(monkeypa
     monkeypatch.setattr(wake_ups, "MAX_UNFINISHED", 1)
     closed = []
     watcher = WakeUps()
-    watcher.expect_offsets("a", lambda: closed.append("a"))
-    watcher.expect_offsets("b", lambda: closed.append("b"))
+    watcher.expect_offsets("a", lambda: closed.append("a"), "")
+    watcher.expect_offsets("b", lambda: closed.append("b"), "")
     await asyncio.sleep(2 * LAST_S)
-    watcher.note_handshake(lambda: closed.append("unused"))
+    watcher.note_handshake(lambda: closed.append("unused"), "")
     await asyncio.sleep(4 * LAST_S)
     assert closed == ["b"]

@@ -276,7 +276,7 @@ class Session:
     async def _take_with_memory(self, size_bytes: int) -> None:
         stream, hold, memory = self._stream, self._peer.hold, self._node.request_memory
         if not self._is_used:  # no handshake is this large
-            self._note_use(CHECKED)
+            self._note_use(CHECKED, "")
         if stream.unread_bytes < HEAD_BYTES:
             await self._receive(HEAD_BYTES, self._transfer_limit, TRANSFER_S)
         is_produce = stream.peek(len(_PRODUCE_KEY)) == _PRODUCE_KEY
@@ -378,7 +378,7 @@ class Session:
         if api.rule is OPEN and len(frame) > MAX_OPEN_REQUEST_BYTES:
             raise ProtocolError(f"{api.path} must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
         if not self._is_used:
-            self._note_use(api.rule)
+            self._note_use(api.rule, header.client_id)
         size_bytes = len(frame)
         await self._turns.begin(api, size_bytes)
         node = self._node
@@ -428,10 +428,10 @@ class Session:
         self._unanswered.add(outcome)
         return None
 
-    def _note_use(self, rule: CallRule) -> None:
+    def _note_use(self, rule: CallRule, client_id: str) -> None:
         wake_ups = self._node.transactions.wake_ups
         if rule is OPEN:
-            wake_ups.note_handshake(self._closing.begin)
+            wake_ups.note_handshake(self._closing.begin, client_id)
         else:
             wake_ups.forget_connection(self._closing.begin)
             self._is_used = True

@@ -7,7 +7,8 @@ timeout, and looks for the coordinator only when one of its connections opens or
 
 That is first the connection on which the producer has named the group. Its next one carries no
 request that would identify it. So later rounds close the connections that are *unused*: they have
-had only a handshake. A client loses nothing by that, and connects again.
+had only a handshake. librdkafka connects again, but another client may fail its next call. So only
+those with the producer's client id close, unless an earlier coordinator has heard that id.
 """
 
 import asyncio
@@ -35,10 +36,12 @@ class _Watched:
 
     Attributes:
         since_s: older unused connections are not those of its producer.
+        client_id: nor are those with another one. None: it is not known.
         close: for the connection that has named the group, until the offsets have arrived.
     """
 
     since_s: float
+    client_id: str | None
     close: Close | None
     timer: asyncio.TimerHandle
 
@@ -48,30 +51,30 @@ class WakeUps:
 
     def __init__(self) -> None:
         self._watched: dict[str, _Watched] = {}
-        self._unused_since_s: dict[Close, float] = {}
-        """The newest comes last."""
+        self._unused: dict[Close, tuple[float, str]] = {}
+        """The time and the client id of each one's last request. The newest comes last."""
 
     # -- connections ---------------------------------------------------------------------------
 
-    def note_handshake(self, close: Close) -> None:
+    def note_handshake(self, close: Close, client_id: str) -> None:
         """An unused connection has sent a request of its handshake."""
         self.forget_connection(close)
-        self._unused_since_s[close] = _now_s()
+        self._unused[close] = _now_s(), client_id
 
     def forget_connection(self, close: Close) -> None:
         """The connection is used, or has ended."""
-        self._unused_since_s.pop(close, None)
+        self._unused.pop(close, None)
 
     # -- transactions --------------------------------------------------------------------------
 
-    def expect_offsets(self, transactional_id: str, close: Close) -> None:
+    def expect_offsets(self, transactional_id: str, close: Close, client_id: str) -> None:
         """The producer has named a group on this connection, and sends its offsets next."""
-        self._watch(transactional_id, _now_s(), close)
+        self._watch(transactional_id, _now_s(), client_id, close)
 
     def take_over(self, transactional_ids: Iterable[str]) -> None:
         """These transactions have named a group to an earlier coordinator."""
         for transactional_id in transactional_ids:
-            self._watch(transactional_id, -math.inf, None)
+            self._watch(transactional_id, -math.inf, None, None)
 
     def note_offsets(self, transactional_id: str) -> None:
         """The offsets have reached their group. The producer can still lose the response."""
@@ -92,12 +95,14 @@ class WakeUps:
             self.forget(transactional_id)
             self._wake(watched)
 
-    def _watch(self, transactional_id: str, since_s: float, close: Close | None) -> None:
+    def _watch(
+        self, transactional_id: str, since_s: float, client_id: str | None, close: Close | None
+    ) -> None:
         self.forget(transactional_id)
         if len(self._watched) >= MAX_UNFINISHED:
             self.forget(next(iter(self._watched)))
         timer = self._next_round(transactional_id, FIRST_S)
-        self._watched[transactional_id] = _Watched(since_s, close, timer)
+        self._watched[transactional_id] = _Watched(since_s, client_id, close, timer)
 
     def _next_round(self, transactional_id: str, pause_s: float) -> asyncio.TimerHandle:
         loop = asyncio.get_running_loop()
@@ -117,10 +122,10 @@ class WakeUps:
             watched.close = None
         latest_s = _now_s() - _UNUSED_S
         due = []
-        for close, since_s in reversed(self._unused_since_s.items()):
+        for close, (since_s, client_id) in reversed(self._unused.items()):
             if since_s < watched.since_s:
                 break
-            if since_s <= latest_s:
+            if since_s <= latest_s and watched.client_id in (None, client_id):
                 due.append(close)
         for close in due:
             self.forget_connection(close)

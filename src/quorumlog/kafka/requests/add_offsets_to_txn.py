@@ -32,7 +32,7 @@ async def _handle(call: Call, request: AddOffsetsToTxnRequest) -> AddOffsetsToTx
         )
     if call.version == _MAY_HANG:
         wake_ups = call.node.transactions.wake_ups
-        wake_ups.expect_offsets(request.transactional_id, call.peer.closing.begin)
+        wake_ups.expect_offsets(request.transactional_id, call.peer.closing.begin, call.client_id)
     return AddOffsetsToTxnResponse()
 
 
