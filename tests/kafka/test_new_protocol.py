@@ -403,3 +403,21 @@ async def test_a_native_member_takes_partitions_over_at_their_commits_and_gives_
     await settle(new)
     assert new.partitions == ALL
     assert {offset for offset, _, _ in (await committed(wire, *moved)).values()} == {2}
+
+
+@on_one_node
+async def test_a_static_member_changes_its_client_without_a_wait_for_its_return(wire, client):
+    other, static = NewMember(wire, "other"), NewMember(wire, "a", instance_id="pod")
+    await settle(other, static)
+    await static.beat(epoch=-2)
+    for partition in ALL:
+        await send(client, "orders", [b"x"], partition)
+    async with client.group_consumer("orders", "g", instance="pod") as native:
+        await settle(other)
+        records = []
+        while some := await native.getmany(2):
+            records += some
+        assert {each.partition for each in records} == ALL - other.partitions
+    back = NewMember(wire, "b", instance_id="pod")
+    await settle(other, back)
+    assert back.partitions == ALL - other.partitions != set()

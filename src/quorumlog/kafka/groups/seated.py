@@ -158,10 +158,13 @@ class SeatedGroup:
         if not self.members:
             return
         self.remove([each for each in self.members.values() if self._is_late(each, now_s)])
-        if self._seats.is_moving:
-            for member in self.members.values():
-                if member.epoch == AWAY:  # it reads nothing, so others need not wait for it
-                    self.release(member, self._seats.of(member).recalled)
+        away = [member for member in self.members.values() if member.epoch == AWAY]
+        natives = self._seats.native_instances() if away else ()
+        for member in away:
+            if member.instance in natives:  # its service has moved to the native client
+                self.remove([member])
+            elif self._seats.is_moving:  # it reads nothing, so others need not wait for it
+                self.release(member, self._seats.of(member).recalled)
         self._seats.assign_if_due()
 
     def _is_late(self, member: SeatedMember, now_s: float) -> bool:
@@ -219,6 +222,8 @@ class SeatedGroup:
             self.forget(known)
         self.resume(member, now_s)
         self._seats.store(member, joins=True, replaced=None if known is None else known.id)
+        if member.instance is not None:
+            self._seats.end_native_wait(member.instance)
         self._seats.note_change()
 
     def resume(self, member: SeatedMember, now_s: float) -> None:

@@ -214,6 +214,16 @@ class Seats:
     def has_natives(self) -> bool:
         return bool(stored.native_members(self._replica.state, self._scope))
 
+    def native_instances(self) -> set[str]:
+        seats = (each.seat for each in stored.native_members(self._replica.state, self._scope))
+        return {seat[1:] for seat in seats if seat.startswith("@")}
+
+    def end_native_wait(self, instance: str) -> None:
+        """Free the partitions that wait for a static native member that has changed its client."""
+        found = self._seat_keys(f"{keys.SEAT}@{instance}/")
+        if found and instance not in self.native_instances():
+            self._append(*(Write(keys.seat_key(*each), None) for each in found))
+
     def _write_of(self, member: SeatedMember) -> Write:
         return Write(keys.KAFKA_MEMBER + member.id, encode(member), self.lease)
 
