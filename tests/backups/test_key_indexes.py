@@ -81,7 +81,7 @@ def test_a_copy_answers_queries_and_refuses_a_position_after_its_backup(data, ma
             with pytest.raises(quorumlog.QueryConflict) as raised:
                 append(unless=query, after=after)
             assert raised.value.cause == cause
-        append(unless=loaded)
+        append(unless=loaded.query, after=loaded.position)
 
 
 @pytest.mark.parametrize("make_copy", [by_client, by_node_backup, by_cluster_backup, by_import])

@@ -29,6 +29,7 @@ from quorumlog.protocol.names import GROUP_TABLE
 from sim.restore.over_the_network import SimBucket
 from support.cluster_backups import Site
 from support.kafka_groups import wire_to
+from support.loaded_queries import as_loaded_by
 from support.lost_majority import FIRST, LostMajority
 from support.moving_cluster import RECORDS, TOPIC
 
@@ -258,7 +259,10 @@ def test_a_condition_in_lost_history_fails_and_decisions_continue():
             lost = await store.load(paid)
         other = client.event_store("shop")
         assert len(await other.load(paid)) == 1
-        for condition in ({"unless": lost}, {"unless": paid, "after": lost.position}):
+        for condition in (
+            {"unless": as_loaded_by(other, lost)},
+            {"unless": paid, "after": lost.position},
+        ):
             with pytest.raises(HistoryLost):
                 await other.append(None, NewEvent(0, "refused"), **condition)
         reads = [anext(other.read(paid, lost.position + 1)) for _ in range(4)]  # share a call
@@ -270,7 +274,7 @@ def test_a_condition_in_lost_history_fails_and_decisions_continue():
         await other.decide(totals, lambda total: NewEvent(total + 10, "paid"), max_attempts=1)
         assert [each.data for each in await other.load(paid)] == [1, 11]
         with pytest.raises(QueryConflict):
-            await other.append(None, NewEvent(0, "refused"), unless=earlier)
+            await other.append(None, NewEvent(0, "refused"), unless=as_loaded_by(other, earlier))
 
     run(scenario)
 

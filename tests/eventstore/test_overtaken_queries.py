@@ -8,6 +8,7 @@ import quorumlog
 from quorumlog.eventstore import NewEvent, Query
 from quorumlog.log.key_index import recent
 from quorumlog.log.key_index.query_read import QueryReading
+from support.loaded_queries import as_loaded_by
 
 
 def event():
@@ -54,4 +55,4 @@ def test_a_condition_fails_for_a_deletion_that_the_writer_has_forgotten(
             store.delete("t")
             store.delete("u")
         with pytest.raises(quorumlog.QueryConflict, match="position 0 in stream 's' was deleted"):
-            store.append(None, event(), unless=loaded)
+            store.append(None, event(), unless=as_loaded_by(store, loaded))

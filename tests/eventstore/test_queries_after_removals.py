@@ -17,6 +17,7 @@ from quorumlog.log.format.indexed import TAGS, label_of
 from quorumlog.log.key_index.runs.rows import LABEL, name_of
 from quorumlog.log.segments.key_ring import write_new_key
 from support.key_indexes import contents_of
+from support.loaded_queries import as_loaded_by
 from support.scanned_stores import TOPIC, opened
 
 X = Query(tags=["x"])
@@ -69,6 +70,9 @@ def test_scavenging_changes_no_result_although_the_first_segments_vanish(address
     assert has_label()
     for scavenges in (False, True, False):
         with trimmable(address) as (store, _):
+            before, outdated, current = (
+                as_loaded_by(store, x) for x in (before, outdated, current)
+            )
             if scavenges:
                 store.scavenge()
             assert positions(store.load(X)) == positions(store.read(X, 0)) == [7]
