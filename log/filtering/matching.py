@@ -15,13 +15,12 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from operator import itemgetter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import MergedBatch, TimesBatch
-from quorumlog.log._pb.record_pb2 import Record, RecordBatch
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
@@ -42,6 +41,9 @@ from quorumlog.log.format.messages import parse_body_as
 from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.types import Offset
+
+if TYPE_CHECKING:
+    from quorumlog.log._pb.record_pb2 import Record
 
 Bounds = tuple[int, int]
 """The smallest and the largest event time of some records."""
@@ -110,7 +112,7 @@ def lacks_bytes(body: bytes, wanted: ReadFilter) -> bool:
 
 
 def matching_numbers(
-    records: Sequence[Record], numbers: Sequence[int], wanted: ReadFilter
+    records: Sequence["Record"], numbers: Sequence[int], wanted: ReadFilter
 ) -> Sequence[int]:
     """Those ``numbers`` of ``records`` that have the wanted key and content."""
     key, text = wanted.key, wanted.contains
@@ -214,7 +216,10 @@ def _given_times(message: TimesBatch) -> list[int]:
 
 
 def _encoded(
-    header: BatchHeader, deltas: range, kept: Sequence[tuple[int, Record]], versions: dict[int, int]
+    header: BatchHeader,
+    deltas: range,
+    kept: Sequence[tuple[int, "Record"]],
+    versions: dict[int, int],
 ) -> Iterator[Batch]:
     """Batches for the offsets ``deltas`` of ``header``. There is one, unless it would be too large.
 
@@ -222,6 +227,8 @@ def _encoded(
         kept: the records to encode, each after its delta.
         versions: the versions of the records with keys, by delta.
     """
+    from quorumlog.log._pb.record_pb2 import RecordBatch  # most programs filter no batch
+
     is_sparse = len(kept) < len(deltas)
     body = RecordBatch(
         records=[record for _, record in kept],
